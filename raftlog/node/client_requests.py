@@ -236,7 +236,12 @@ class ClientRequests:
                 return False
             on_end = partial(setattr, replica, "watches", None)
             replica.watches = Watches(
-                replica.state, replica.counts, partial(self.query_many, group), may_serve, on_end
+                replica.state,
+                replica.counts,
+                replica.watch_budget,
+                partial(self.query_many, group),
+                may_serve,
+                on_end,
             )
         # A first poll may get its result at once, and never count. So later polls have a limit too, a little higher.
         limit = watching.MAX_WATCHES

@@ -37,6 +37,7 @@ from raftlog.node.calls.proposals import FORWARD_TIMEOUT, ProposalQueue
 from raftlog.node.calls.replica_reads import ReplicaReads
 from raftlog.node.calls.scheduled_commands import SessionExpiry, TimerSchedule
 from raftlog.node.calls.signature_check import SignatureCheck
+from raftlog.node.calls.watch_budget import WatchBudget
 from raftlog.node.calls.watches import Watches
 from raftlog.node.code_protection import CodeProtection
 from raftlog.node.conditions import Reporter
@@ -139,6 +140,7 @@ class Replica:
         self.timer_schedule = TimerSchedule(self.state, self.proposals, on_event)
         self.reads = ReplicaReads(self.state, self.transfer, self._errors, self.counts, limits.reads)
         self._reads = self.reads.queue
+        self.watch_budget = WatchBudget()
         self.watches: Watches | None = None
         """None while no query is watched."""
         self._deferral = ApplyDeferral(context, group, self.apply_queue, self._reads)

@@ -7,8 +7,10 @@ import asyncio
 import json
 import os
 import re
+import stat
 import sys
 from collections.abc import AsyncIterator
+from contextlib import suppress
 
 import click
 
@@ -143,6 +145,10 @@ def _print_result(invocation: Invocation, value: object, indent: int | None) -> 
 
 async def _print_results(invocation: Invocation, replies: AsyncIterator[Reply]) -> Reply:
     """Print each result of a watch on one line, and return the failure that ends the watch."""
+    with suppress(OSError, ValueError):  # a replaced stream has no descriptor
+        if stat.S_ISFIFO(os.fstat(sys.stdout.fileno()).st_mode):
+            # A pipe's writing end becomes readable when its reader, such as `grep -m 1`, has left.
+            asyncio.get_running_loop().add_reader(sys.stdout.fileno(), os._exit, 0)
     while (reply := await anext(replies)).outcome in ("ok", "error"):
         if reply.outcome == "ok":
             _print_result(invocation, reply.value, indent=None)

@@ -10,6 +10,7 @@
 - `scheduled_commands`: the commands that the leader proposes for timers and session expiry.
 - `replica_reads`, `read_queue`: reads that wait for a read index.
 - `watches`: watched queries, which wait for a different result.
+- `watch_budget`: the share of time that watched queries get.
 - `error_replies`: builds the replies to rejected requests.
 - `blocked_machine`: what happens while a slow call blocks the state machine.
 - `call_samples`: remembers how clients use the replica, for the dry run and the trial of a split.

@@ -15,8 +15,8 @@ from raftlog.core.ids import Micros
 from raftlog.machine.leader_view import QueryCaller
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.state_machine import MACHINE
-from raftlog.machine.typed_machine import method_name_in
-from raftlog.node.applying.queries import Answer, Answers, WaitingQuery, deliver_answer
+from raftlog.node.applying.queries import QUERY_TIMEOUT, Answer, Answers, WaitingQuery, deliver_answer
+from raftlog.node.calls.watch_budget import WatchBudget
 from raftlog.node.metrics import GroupCounts
 from raftlog.node.state.replica_state import ReplicaState
 from raftlog.transport.client.watching import POLL_SECONDS, RESULT_KINDS, UNCHANGED, digest_of
@@ -25,12 +25,6 @@ _POLL_TIME: Final[Micros] = round(POLL_SECONDS * 1e6)
 _SWEEP_TIME: Final[Micros] = 100_000
 """How much earlier than `_POLL_TIME` a poll may end, so that many end together."""
 _TIMER_RESOLUTION: Final[Micros] = 1_000
-_COSTLY: Final[Micros] = 2_000
-"""The time from which a query waits in the lane for costly queries, where it cannot delay cheap ones."""
-_BUSY_SHARE, _IDLE_SHARE = 8, 2
-"""Each of the two lanes gets the time divided by these numbers: while entries are being applied, and otherwise."""
-_BURST: Final[Micros] = 50_000
-"""How far a lane may run ahead of its share."""
 _BATCH_COST: Final[Micros] = 100
 _DELIVERY_COST: Final[Micros] = 60
 """The estimated time of sending a result and of receiving the next poll."""
@@ -91,14 +85,6 @@ class _Watch:
         self.used_at: Micros = 0
 
 
-class _Lane:
-    """Watches that wait to be run, and the time at which their share allows that."""
-
-    def __init__(self) -> None:
-        self.queue: deque[_Watch] = deque()
-        self.paid_until: Micros = 0
-
-
 class Watches(QueryCaller):
     """The watched queries of one replica. As their `QueryCaller`, it has no role to write and holds no resources.
 
@@ -114,6 +100,7 @@ class Watches(QueryCaller):
         self,
         state: ReplicaState,
         counts: GroupCounts,
+        budget: WatchBudget,
         run_queries: Callable[[Sequence[tuple[int, bytes]], QueryCaller], "Answers | None"],
         may_serve: Callable[[], bool],
         on_end: Callable[[], None],
@@ -125,6 +112,7 @@ class Watches(QueryCaller):
         """
         self._state, self._queue, self._clock = state, state.apply_queue, state.context.clock
         self._counts = counts
+        self._budget = budget
         self._run_queries = run_queries
         self._may_serve = may_serve
         self._on_end = on_end
@@ -137,11 +125,9 @@ class Watches(QueryCaller):
         self._untracked: dict[_Watch, None] = {}
         """The watches that any entry makes outdated."""
         self._polls: deque[_Poll] = deque()
-        self._lanes = _Lane(), _Lane()
-        self._costs: dict[str, Micros] = {}
-        """The last cost of each method, as an estimate for a new watch."""
+        self._lanes = {False: deque[_Watch](), True: deque[_Watch]()}
+        """The watches that wait to be run, in the lanes of `WatchBudget`."""
         self._kept_bytes = 0
-        self._changed_at: Micros = 0
         self._swept_at: Micros = 0
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at: Micros = 0
@@ -150,7 +136,11 @@ class Watches(QueryCaller):
     def add_poll(self, body: bytes, seen: int, caller: QueryCaller, done: Callable[[Result], None]) -> None:
         """Answer or hold a poll whose read index is applied. Call `refresh` first."""
         now = self._clock.monotonic()
-        watch = self._watches.pop(body, None) or _Watch(body, self._costs.get(method_name_in(body), 0))
+        if (fault := self._budget.fault_of(body, now)) is not None and digest_of(fault) != seen:
+            done(fault)
+            self.wake()
+            return
+        watch = self._watches.pop(body, None) or _Watch(body, self._budget.estimate(body))
         self._watches[body], watch.used_at = watch, now
         watch.polls[poll := _Poll(watch, seen, caller, done, now + _POLL_TIME)] = None
         self._polls.append(poll)
@@ -173,7 +163,7 @@ class Watches(QueryCaller):
             self.end()
             return False
         if (position := self._queue.position) != self._position:
-            self._position, self._changed_at = position, self._clock.monotonic()
+            self._position, self._budget.changed_at = position, self._clock.monotonic()
             untracked, self._untracked = self._untracked, {}
             for watch in (*untracked, *cast("list[_Watch]", self._tracker.pop_outdated())):
                 watch.is_outdated = True
@@ -220,7 +210,7 @@ class Watches(QueryCaller):
         def run(machine: int, body: bytes) -> Result:
             if (watch := self._watches.get(body)) is None:
                 return ask(machine, body)
-            began = self._clock.monotonic()
+            began, watch.took = self._clock.monotonic(), QUERY_TIMEOUT  # in case the run is abandoned
             try:
                 return self._tracker.run(watch, partial(ask, machine, body))
             finally:
@@ -239,8 +229,8 @@ class Watches(QueryCaller):
         if not self._watches:
             self.end()
             return
-        waiting = [lane for lane in self._lanes if lane.queue]
-        if waiting and (lane := min(waiting, key=lambda lane: lane.paid_until)).paid_until <= now + _BURST:
+        waiting = [lane for lane, queue in self._lanes.items() if queue]
+        if waiting and self._budget.opens_at(lane := min(waiting, key=self._budget.opens_at)) <= now:
             if not self._queue.running:
                 self._run_batch(lane)
             elif not self._awaits_idle:
@@ -258,7 +248,11 @@ class Watches(QueryCaller):
 
     def _set_timer(self, now: Micros) -> None:
         times = [self._polls[0].ends_at if self._polls else now + _POLL_TIME]
-        times += [lane.paid_until - _BURST for lane in self._lanes if lane.queue and not self._awaits_idle]
+        times += [
+            self._budget.opens_at(lane)
+            for lane, queue in self._lanes.items()
+            if queue and not self._awaits_idle
+        ]
         if not self._has_ended and (self._timer is None or min(times) < self._timer_at):
             if self._timer is not None:
                 self._timer.cancel()
@@ -296,25 +290,23 @@ class Watches(QueryCaller):
             self._untracked.pop(oldest, None)
             self._tracker.forget(oldest)
 
-    def _lane_of(self, watch: _Watch) -> _Lane:
-        return self._lanes[watch.took >= _COSTLY]
+    def _lane_of(self, watch: _Watch) -> bool:
+        return self._budget.lane_of(watch.took)
 
     def _enqueue(self, watch: _Watch) -> None:
         if watch.is_outdated and watch.polls and not (watch.is_queued or watch.is_running):
             watch.is_queued = True
-            self._lane_of(watch).queue.append(watch)
+            self._lanes[self._lane_of(watch)].append(watch)
 
-    def _pay(self, lane: _Lane, cost: Micros) -> None:
-        now = self._clock.monotonic()
-        share = _BUSY_SHARE if now - self._changed_at < _BURST + cost else _IDLE_SHARE
-        lane.paid_until = max(lane.paid_until, now - cost) + cost * share
+    def _pay(self, lane: bool, cost: Micros) -> None:
+        self._budget.pay(lane, cost, self._clock.monotonic())
 
     # -- running queries
 
-    def _run_batch(self, lane: _Lane) -> None:
+    def _run_batch(self, lane: bool) -> None:
         batch: list[_Watch] = []
-        while lane.queue and len(batch) < _MAX_BATCH:
-            watch = lane.queue.popleft()
+        while self._lanes[lane] and len(batch) < _MAX_BATCH:
+            watch = self._lanes[lane].popleft()
             watch.is_queued = False
             if any(poll.caller.is_waiting() for poll in watch.polls):
                 watch.is_running, watch.is_outdated, watch.runs = True, False, watch.runs + 1
@@ -335,11 +327,11 @@ class Watches(QueryCaller):
             answers.add_done_callback(lambda late: on_answers(late.result()))
 
     def _on_answers(
-        self, lane: _Lane, batch: list[_Watch], position: object, answers: Sequence[Answer]
+        self, lane: bool, batch: list[_Watch], position: object, answers: Sequence[Answer]
     ) -> None:
         for watch in reversed(batch[len(answers) :]):  # the time slice has ended
             watch.is_running, watch.is_outdated, watch.is_queued = False, True, True
-            lane.queue.appendleft(watch)
+            self._lanes[lane].appendleft(watch)
         self._pay(lane, _BATCH_COST + sum(watch.took for watch in batch[: len(answers)]))
         for watch, answer in zip(batch, answers, strict=False):
             since = None if isinstance(answer, Result) else self._clock.monotonic()
@@ -347,21 +339,20 @@ class Watches(QueryCaller):
 
     def _on_result(self, watch: _Watch, position: object, late_since: Micros | None, result: Result) -> None:
         """Give a run's result to the polls that it is new enough for. `position` is that of the state at its start."""
-        if not self.refresh():
-            return
-        self._counts.watch_runs += 1
         watch.is_running, result, cost = False, Result(result.kind, result.body), 0
         if late_since is not None:
             cost = min(self._clock.monotonic() - late_since, _MAX_BACKGROUND_COST)
             watch.took += cost
+        self._budget.record(watch.body, watch.took, result)
+        if not self.refresh():
+            return
+        self._counts.watch_runs += 1
         if result.kind not in RESULT_KINDS or self._watches.get(watch.body) is not watch:
             watch.is_outdated = True
             self._tracker.forget(watch)
         elif result.kind is Kind.FAULT or late_since is not None or not self._tracker.tracks(watch):
             watch.is_outdated |= position != self._position
             self._untracked[watch] = None
-        if result.kind is Kind.OK:
-            self._costs[method_name_in(watch.body)] = watch.took
         watch.digest = digest_of(result)
         self._keep(watch, None if watch.is_outdated else result)
         for poll in list(watch.polls):

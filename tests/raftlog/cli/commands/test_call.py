@@ -45,6 +45,8 @@ def test_a_watch_prints_each_result_on_a_line(address, call):
             for value in ("one", "two\nlines"):
                 call("put", "watched", value)
                 assert json.loads(watch.stdout.readline())["result"]["value"] == value
+            watch.stdout.close()
+            assert watch.wait(60) == 0
         finally:
             watch.terminate()
     assert "only a query" in call("put", "watched", "three", "--watch").error

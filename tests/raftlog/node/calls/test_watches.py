@@ -7,6 +7,7 @@ import pytest
 
 from raftlog import CallFailed, encode_call
 from raftlog.core.ids import META_GROUP
+from raftlog.machine.applying.command_runner import FAULT
 from raftlog.machine.leader_view import PATIENT_CALLER
 from raftlog.machine.result import Kind, Result
 from raftlog.node.calls import watches
@@ -88,7 +89,9 @@ async def test_a_background_run_does_not_answer_a_poll_that_came_after_a_write(w
     runs, early, late = [], [], []
     old, new = Result(Kind.OK, b"\0"), Result(Kind.OK, b"\1")
     replica = leader_of(world).node.replica(META_GROUP)
-    held = watches.Watches(replica.state, replica.counts, run_in_background, lambda: True, lambda: None)
+    held = watches.Watches(
+        replica.state, replica.counts, replica.watch_budget, run_in_background, lambda: True, lambda: None
+    )
     async with client_of(world, "c") as client:
         await poll(early.append)
         await client.call(Stock.put, "tea", 1)
@@ -102,12 +105,41 @@ async def test_a_background_run_does_not_answer_a_poll_that_came_after_a_write(w
     held.end()
 
 
+@cluster_test(machine=Stock)
+async def test_a_runaway_query_waits_for_its_share_even_if_it_has_ended_the_watches(world):
+    def begin():
+        return watches.Watches(
+            replica.state, replica.counts, replica.watch_budget, run, lambda: True, lambda: None
+        )
+
+    def run(calls, caller):
+        runs.append(body := calls[0][1])
+        if body == cheap:
+            return [Result(Kind.OK, b"\0")]
+        caller.observe(lambda *_: world.loop.spend(1_100_000))(*calls[0])
+        caller.end()
+        return [FAULT]
+
+    runaway, cheap = encode_call(Stock.total, 9), encode_call(Stock.total)
+    runs, answers, replica = [], [], leader_of(world).node.replica(META_GROUP)
+    begin().add_poll(runaway, watching.NOTHING, PATIENT_CALLER, answers.append)
+    await asyncio.sleep(2)
+    for seen in (watching.NOTHING, watching.digest_of(FAULT)):
+        begin().add_poll(runaway, seen, PATIENT_CALLER, answers.append)
+    begin().add_poll(cheap, watching.NOTHING, PATIENT_CALLER, answers.append)
+    await asyncio.sleep(2)
+    assert [answer.kind for answer in answers] == [Kind.FAILED, Kind.FAULT, Kind.OK]
+    assert runs == [runaway, cheap]
+
+
 @pytest.mark.parametrize("has_changed", [True, False])
 @cluster_test(machine=Stock)
 async def test_a_poll_waits_for_a_run_that_outlasts_it(world, has_changed):
     run, answers, result = world.loop.create_future(), [], Result(Kind.OK, b"\0")
     replica = leader_of(world).node.replica(META_GROUP)
-    held = watches.Watches(replica.state, replica.counts, lambda *_: [run], lambda: True, lambda: None)
+    held = watches.Watches(
+        replica.state, replica.counts, replica.watch_budget, lambda *_: [run], lambda: True, lambda: None
+    )
     seen = watching.NOTHING if has_changed else watching.digest_of(result)
     held.add_poll(encode_call(Stock.total), seen, PATIENT_CALLER, answers.append)
     await asyncio.sleep(2.5 * watching.POLL_SECONDS)
