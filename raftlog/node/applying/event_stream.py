@@ -98,8 +98,9 @@ class EventStream:
         on_event: OnEvent,
         first_unconfirmed: Callable[[], Index | None] = lambda: None,
     ) -> None:
-        """`first_unconfirmed` returns the first index whose events may be wrong. Those are stored, but not served."""
+        """`first_unconfirmed` returns the first index whose events may be wrong. Those wait in memory."""
         self._first_unconfirmed = first_unconfirmed
+        self._first_distrusted: Index | None = None
         self._ring = ring
         self._batch_size = min(BATCH_BYTES, ring.max_bytes // RING_SHARE)
         self._group = group
@@ -133,7 +134,12 @@ class EventStream:
     # -- adding events; these methods never block
 
     def reset_to(self, index: Index) -> None:
-        """Restart the stream after `index`, where a new state was installed, unless the stream is further already."""
+        """Restart the stream after `index`, where a new state was installed, unless the stream is further already.
+
+        The old state's unconfirmed events are dropped, so that those of the new state take their place.
+        """
+        self._drop_from(self._visible_end)
+        self._first_distrusted = None
         if not self._has_state or self._end.index <= index:
             self._batches.clear()
             self._unwritten = 0
@@ -141,6 +147,22 @@ class EventStream:
             self._from = self._end = Position(index + 1)
             self._has_state = True
             self.wake_readers()
+
+    def distrust(self, first: Index) -> None:
+        """Withhold the events from an index on until their state is replaced, because nobody will confirm them."""
+        self._first_distrusted = min(first, self._first_distrusted or first)
+
+    def _drop_from(self, end: Position) -> None:
+        """Remove the events from a position on, which are only in memory."""
+        if end >= self._end:
+            return
+        kept = EventPortion(self._from, self._end, self._open_rows)
+        while self._batches and end < kept.start:
+            kept = (batch := self._batches.pop()).portion
+            self._unwritten -= 0 if batch.written else batch.size
+        self._open_rows = [row for row in kept.rows if row.position < end]
+        self._size = sum(len(row.body) for row in self._open_rows)
+        self._from, self._end = min(kept.start, end), end
 
     def add_events(self, index: Index, rows: Sequence[Emitted], size: int) -> None:
         """Add the events, of about `size` bytes, that the entry at `index` emitted. Replayed entries are ignored."""
@@ -219,7 +241,7 @@ class EventStream:
 
     @property
     def _visible_end(self) -> Position:
-        first_unconfirmed = self._first_unconfirmed()
+        first_unconfirmed = self._first_distrusted or self._first_unconfirmed()
         return self._end if first_unconfirmed is None else min(self._end, Position(first_unconfirmed))
 
     def _batch_in_memory(self, at: Position) -> EventPortion | None:
@@ -303,6 +325,8 @@ class EventStream:
 
     def wake_readers(self) -> None:
         """Wake all readers, because the readable events may have changed."""
+        if self._unwritten:
+            self._work.set()
         readers, self._readers = self._readers, {}
         self._lengths.clear()
         for prefix_readers in readers.values():
@@ -344,11 +368,11 @@ class EventStream:
             DiskError: the events could not be stored.
         """
         await self._opened.wait()
-        if self._has_state and self._end >= end:  # the replica has emitted them itself
+        if self._has_state and self._visible_end >= end:  # the replica has emitted them itself
             await self.flush()
             return
         async with self._writing:
-            if self._has_state and self._end >= end:
+            if self._has_state and self._visible_end >= end:
                 return
             try:
                 if self._ring.end != self._imported_to:
@@ -435,10 +459,15 @@ class EventStream:
             while (
                 batch := next((stored for stored in self._batches if not stored.written), None)
             ) is not None:
-                portion = self._missing_on_disk(batch.portion)
+                # A restart could not tell unconfirmed events on disk from those that its replay gives.
+                if (end := self._visible_end) <= batch.portion.start:
+                    break
+                portion = self._missing_on_disk(_rows_before(batch.portion, end))
                 if portion is not None:
                     self._imported_to = BEGINNING
                     await self._ring.append(portion)
+                if end < batch.portion.end:
+                    break
                 self._note_written(batch)
             if flushes:
                 await self._ring.sync()

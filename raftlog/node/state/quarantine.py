@@ -103,6 +103,8 @@ class Quarantine:
         """Release the results that a quorum has confirmed, and reject those that have timed out."""
         replaced = self._state is not self._applier.sessions
         if replaced or self._apply_queue.awaits_state or self._raft.state.fence.reason:
+            if self._apply_queue.awaits_state and not replaced:
+                self._distrust_events()
             self._drop()
             return
         state = self._raft.state
@@ -123,7 +125,12 @@ class Quarantine:
                 self._apply_queue.request_rebuild(
                     "a command failed on this node, and another node's state differs"
                 )
+                self._distrust_events()
             self._drop()
+
+    def _distrust_events(self) -> None:
+        if self._unconfirmed and self._apply_queue.events is not None:
+            self._apply_queue.events.distrust(self._unconfirmed[0])
 
     def _drop(self) -> None:
         self._unconfirmed.clear()

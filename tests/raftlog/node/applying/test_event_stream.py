@@ -274,3 +274,32 @@ def test_subscribers_wait_for_events_in_doubt() -> None:
 
     for seed in range(10):
         run(storage(seed), seed=seed)
+
+
+@pytest.mark.parametrize("ending", ["confirmed", "replaced", "distrusted", "killed"])
+@pytest.mark.parametrize("seed", range(10))
+async def test_the_events_of_an_unconfirmed_state_never_outlive_it(ending, seed) -> None:
+    random, node = Random(seed), StreamProcess(seed)
+    doubt = first = random.randint(2, 200)
+    last = first + random.choice((0, 3, 150))
+    node.events._first_unconfirmed = lambda: doubt
+    node.events.reset_to(0)
+    node.apply(1, first - 1)
+    node.apply(first, last, size=100 if ending == "confirmed" else 90)
+    if random.random() < 0.5:
+        await node.snapshot()
+    await asyncio.sleep(0.01)
+    if ending == "distrusted":
+        node.events.distrust(first)
+        doubt = None
+    assert await read_all(node.events, Position(1)) == (events_of_entries(1, first - 1), Position(first))
+    if ending == "killed":
+        node = await node.killed(seed)
+    if ending != "confirmed":
+        node.events.reset_to(0)
+    doubt = None
+    for stop in range(100, 700, 100):
+        node.apply(1, stop)
+        await node.snapshot()
+    assert await read_all(node.events, Position(1)) == (events_of_entries(1, 600), Position(601))
+    await node.end()

@@ -205,7 +205,7 @@ async def test_no_doubt_where_states_are_not_compared(world: SimulatedCluster) -
 class DoubtsDependencies:
     """The dependencies of `Quarantine`: up to entry 10 a quorum has agreed on the state before this one."""
 
-    applied, awaits_state, differs, rebuilt = 10, False, (), 0
+    applied, awaits_state, differs, rebuilt, events = 10, False, (), 0, None
 
     def __init__(self) -> None:
         self.applier = SimpleNamespace(sessions=object())
