@@ -3,14 +3,14 @@
 import re
 from typing import Any
 
-from raftlog.cli.commands.docs import find_page
+from raftlog.cli.commands.docs import find_section
 from tests.support import ROOT
 
 
 def blocks(section: str, language: str) -> list[str]:
     """Return the fenced blocks of one language in a section of the manual, such as "security#tokens"."""
-    name, _, anchor = section.partition("#")
-    return _fenced(find_page(name).read(anchor), language)
+    page, anchor = find_section(section)
+    return _fenced(page.read(anchor), language)
 
 
 def python_blocks(page: str) -> list[str]:

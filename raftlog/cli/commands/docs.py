@@ -25,19 +25,50 @@ LINK = re.compile(r"(?P<image>!?)\[(?P<text>[^]]*)\]\((?P<target>[^)\s]+)\)")
 _MAX_WIDTH = 120
 
 FORMER_NAMES = {
-    "changes": "change-data-capture",
+    "backup#spread-topics": "topics#backups",
+    "change-data-capture": "sql#change-data-capture",
+    "changes": "sql#change-data-capture",
     "changing": "class-upgrades",
+    "clocks": "troubleshooting#clocks",
+    "console": "cli#console",
     "database": "sql-drivers",
-    "effects": "side-effects",
-    "groups": "multiple-state-machines",
-    "history": "point-in-time-recovery",
+    "disk-trouble": "troubleshooting#disks",
+    "divergence": "troubleshooting#divergence",
+    "django": "sql-drivers#django",
+    "docker": "deployment#docker",
+    "effects": "events#side-effects",
+    "embedding": "frameworks#embed-a-node",
+    "formats": "performance#limits",
+    "front-ends": "http#front-ends",
+    "groups": "state-machines#several-state-machines",
+    "history": "archive#point-in-time-recovery",
+    "kafka-protocol": "topics#supported-requests",
+    "kafka-transactions": "topics#transactions",
+    "kv-history": "kv#history",
     "links": "connectors",
     "machines": "state-machines",
+    "mistakes": "state-machines#common-mistakes",
+    "multiple-state-machines": "state-machines#several-state-machines",
+    "placement": "sharding#placement",
+    "point-in-time-recovery": "archive#point-in-time-recovery",
     "production": "deployment",
-    "reads": "read-consistency",
-    "transactions": "kafka-transactions",
+    "provoking-errors": "faults#provoke-each-error",
+    "queue": "locks#queue",
+    "raft-cluster": "faults",
+    "read-consistency": "guarantees#read-consistency",
+    "reads": "guarantees#read-consistency",
+    "release-details": "class-upgrades",
+    "rqlite": "sql-drivers#rqlite",
+    "scale": "benchmarks#scale",
+    "side-effects": "events#side-effects",
+    "snapshots": "troubleshooting#snapshots",
+    "spreading": "topics#spreading",
+    "sql-programs": "sql-drivers#other-programs",
+    "timers": "events#timers",
+    "transactions": "topics#transactions",
+    "upgrading#if-replay-differs": "troubleshooting#if-replay-differs",
 }
-"""The present name of each renamed page. Nodes of earlier releases cite the former names in their messages."""
+"""The present place of each page or section that has moved. Nodes of earlier releases cite those in their messages."""
 
 
 class NoSuchPage(Exception):
@@ -131,8 +162,8 @@ def find_page(name: str) -> Page:
     """
     deploy = [Page(file, file.name) for file in list_folder(manual_root() / "docs/deploy")]
     known = {page.name: page for page in (*pages(), *deploy)}
-    wanted = name.rpartition("/")[2].lower().removesuffix(".md")
-    wanted = FORMER_NAMES.get(wanted, wanted)
+    wanted = _page_name(name)
+    wanted = FORMER_NAMES.get(wanted, wanted).partition("#")[0]
     if wanted in known:
         return known[wanted]
     near = difflib.get_close_matches(wanted, known, cutoff=0.7)
@@ -141,6 +172,18 @@ def find_page(name: str) -> Page:
     raise NoSuchPage(
         f"there is no page '{name}'{perhaps} `raftlog docs` lists the pages, and --search searches them"
     )
+
+
+def find_section(place: str) -> tuple[Page, str]:
+    """Return the page and the anchor of `PAGE#SECTION` or `PAGE`, either of which may have moved. Raises NoSuchPage."""
+    name, _, anchor = place.partition("#")
+    if (moved := FORMER_NAMES.get(f"{_page_name(name)}#{anchor}")) is not None:
+        name, _, anchor = moved.partition("#")
+    return find_page(name), anchor or FORMER_NAMES.get(_page_name(name), "").partition("#")[2]
+
+
+def _page_name(name: str) -> str:
+    return name.rpartition("/")[2].lower().removesuffix(".md")
 
 
 def search(words: str) -> Iterator[tuple[str, str]]:
@@ -184,8 +227,7 @@ def command(invocation: Invocation, name: str | None, words: str | None) -> None
         listed = pages()
         invocation.report({"pages": [_page_json(page) for page in listed]}, *_listing(listed))
     else:
-        name, _, anchor = name.partition("#")
-        _print_page(invocation, find_page(name), anchor)
+        _print_page(invocation, *find_section(name))
 
 
 def _page_json(page: Page) -> dict[str, str]:
