@@ -10,6 +10,7 @@
   `forked_nodes`: its quick start.
 - `archive_options`, `past_queries`, `history_format`: support for the commands that read an archive.
 - `local_nodes`, `stopped_node`: access to the nodes of `raftlog cluster` and to a stopped node's data directory.
+- `reference`: the help texts and docstrings that `raftlog docs` searches.
 - `demo`: the failover demo. `failpoints`: fault injection for tests.
 """
 

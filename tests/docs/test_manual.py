@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from raftlog.cli.commands.docs import FORMER_NAMES, LINK, find_page, pages
+from raftlog.cli.reference import MODULE_ROW
 from tests.docs.pages import blocks
 from tests.support import ROOT
 from tests.support.processes import TIMEOUT, raftlog
-from tests.tooling.docs_site import MODULE_ROW
 
 PACKAGES = ("raftlog", "statemachines", "jepsen_like")
 

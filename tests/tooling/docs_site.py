@@ -23,12 +23,12 @@ import click
 from raftlog import __version__
 from raftlog.cli.app import app
 from raftlog.cli.commands.docs import pages
+from raftlog.cli.reference import MODULE_ROW, command_helps
 
 ROOT = Path(__file__).resolve().parents[2]
 PLACE = ROOT / "build" / "docs"
 SOURCE, SITE = PLACE / "source", PLACE / "site"
 REFERENCE = "docs/reference.md"
-MODULE_ROW = re.compile(r"^- `([\w.]+)`:", re.MULTILINE)
 STYLE = ".md-grid { max-width: 76rem } .md-typeset td code { word-break: normal }"
 DOCSTRINGS = {
     "docstring_style": "google",
@@ -93,10 +93,7 @@ def write_reference() -> list[Any]:
     """Write a reference page for each module and for the command line, and return their navigation entries."""
     overview = (SOURCE / REFERENCE).read_text(encoding="utf-8")
     (SOURCE / REFERENCE).write_text(MODULE_ROW.sub(r"- [`\1`](reference/\1.md):", overview), encoding="utf-8")
-    texts = {
-        "commands": "# Commands and flags\n\n"
-        + "".join(command_help(app, click.Context(app, info_name="raftlog")))
-    }
+    texts = {"commands": "# Commands and flags\n\n" + "".join(command_help())}
     texts |= {module: module_page(module) for module in MODULE_ROW.findall(overview)}
     (SOURCE / "docs" / "reference").mkdir()
     for name, text in texts.items():
@@ -114,15 +111,10 @@ def module_page(module: str) -> str:
     return f"# {module}\n\n::: {module}\n    options:\n      inherited_members: {inherited}\n"
 
 
-def command_help(command: click.Command, context: click.Context) -> Iterator[str]:
-    """Yield a Markdown section with the `--help` of a command, and one for each subcommand."""
-    context.terminal_width = 90
-    level = "#" * max(2, len(context.command_path.split()))
-    yield f"{level} {context.command_path}\n\n```text\n{command.get_help(context)}\n```\n\n"
-    if isinstance(command, click.Group):
-        for name in command.list_commands(context):
-            if (below := command.get_command(context, name)) and not below.hidden:
-                yield from command_help(below, click.Context(below, context, info_name=name))
+def command_help() -> Iterator[str]:
+    """Yield a Markdown section with the `--help` of each command."""
+    for name, text in command_helps(click.Context(app, info_name="raftlog")):
+        yield f"{'#' * max(2, len(name.split()))} {name}\n\n```text\n{text}\n```\n\n"
 
 
 def navigation(reference: list[Any]) -> list[Any]:

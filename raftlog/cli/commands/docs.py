@@ -8,7 +8,7 @@ import os
 import re
 import shutil
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import groupby
 from pathlib import Path
@@ -16,6 +16,7 @@ from pathlib import Path
 import click
 
 from raftlog.cli.invocation import Invocation, json_option
+from raftlog.cli.reference import MODULE_ROW, command_helps, docstrings
 from raftlog.util.stray_files import list_folder
 
 _PACKAGE = Path(__file__).parents[2]
@@ -23,6 +24,7 @@ _INDEX_ENTRY = re.compile(r"- \[(?P<title>[^]]+)\]\((?P<path>[^)#]+\.md)\): (?P<
 _HEADING = re.compile(r"(#+) (.+)")
 LINK = re.compile(r"(?P<image>!?)\[(?P<text>[^]]*)\]\((?P<target>[^)\s]+)\)")
 _MAX_WIDTH = 120
+_CONTRIBUTORS = "Contributors' guide"
 
 FORMER_NAMES = {
     "backup#spread-topics": "topics#backups",
@@ -160,7 +162,7 @@ def find_page(name: str) -> Page:
     Raises:
         NoSuchPage: there is no such page. The message suggests similar names.
     """
-    deploy = [Page(file, file.name) for file in list_folder(manual_root() / "docs/deploy")]
+    deploy = [Page(file, file.name) for file in _deploy_files()]
     known = {page.name: page for page in (*pages(), *deploy)}
     wanted = _page_name(name)
     wanted = FORMER_NAMES.get(wanted, wanted).partition("#")[0]
@@ -187,14 +189,35 @@ def _page_name(name: str) -> str:
 
 
 def search(words: str) -> Iterator[tuple[str, str]]:
-    """Yield `PAGE#SECTION` and the best-matching line for each section that contains all the words."""
+    """Yield the place and the best-matching line of each section, help or docstring that contains all the words."""
     wanted = words.lower().split()
-    for page in pages():
-        for section in page.sections():
-            text = LINK.sub(r"\g<text>", section.text)
-            if all(word in text.lower() for word in wanted):
-                line = max(text.splitlines(), key=lambda line: sum(word in line.lower() for word in wanted))
-                yield f"{page.name}#{section.anchor}", line.strip("#| ")
+    for place, text in _searchable_texts():
+        if all(word in text.lower() for word in wanted):
+            line = max(text.splitlines(), key=lambda line: sum(word in line.lower() for word in wanted))
+            yield place, line.strip("#| ")
+
+
+def _searchable_texts() -> Iterator[tuple[str, str]]:
+    """Yield what users need first, and the contributors' guide last."""
+    from raftlog.cli.app import app
+
+    def sections(listed: Iterable[Page]) -> Iterator[tuple[str, str]]:
+        for page in listed:
+            for section in page.sections():
+                yield f"{page.name}#{section.anchor}", LINK.sub(r"\g<text>", section.text)
+
+    yield from sections(page for page in pages() if page.part != _CONTRIBUTORS)
+    yield from ((file.name, file.read_text(encoding="utf-8")) for file in _deploy_files())
+    yield from (
+        (f"{name} --help", text) for name, text in command_helps(click.Context(app, info_name="raftlog"))
+    )
+    modules = MODULE_ROW.findall(find_page("reference").read())
+    yield from ((f"python -m pydoc {name}", text) for name, text in docstrings(modules))
+    yield from sections(page for page in pages() if page.part == _CONTRIBUTORS)
+
+
+def _deploy_files() -> list[Path]:
+    return list_folder(manual_root() / "docs/deploy")
 
 
 def _parse_index(index: Page) -> Iterator[Page]:
@@ -211,7 +234,13 @@ def _parse_index(index: Page) -> Iterator[Page]:
 
 @click.command("docs")
 @click.argument("name", metavar="[PAGE[#SECTION]]", required=False)
-@click.option("--search", "-s", "words", metavar="WORDS", help="List the sections that have all these words.")
+@click.option(
+    "--search",
+    "-s",
+    "words",
+    metavar="WORDS",
+    help="List the sections, help texts and docstrings that have all these words.",
+)
 @json_option
 @click.pass_obj
 def command(invocation: Invocation, name: str | None, words: str | None) -> None:
