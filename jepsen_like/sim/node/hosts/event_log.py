@@ -61,7 +61,11 @@ class EventLog:
             case LogEvent.FENCED | LogEvent.STATES_DIFFER:
                 if kind is LogEvent.FENCED:
                     context.effects.count("fenced")
-                if not (context.diverged or context.groups[group].machines.overruled):
+                # A helper in another environment really has another state, but must never get a node fenced.
+                is_true = (
+                    kind is LogEvent.STATES_DIFFER and context.trace.counts["event/inexact-helper-differs"]
+                )
+                if not (is_true or context.diverged or context.groups[group].machines.overruled):
                     problem = f"{self._name} reports diverging states, but all are equal: {text}"
                     context.fail_run(Violation("I5", problem))
             case LogEvent.REPLAY_DIFFERS | LogEvent.OLD_FAULT:

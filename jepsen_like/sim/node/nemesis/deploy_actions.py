@@ -116,7 +116,7 @@ class DeployOperator:
             async with asyncio.TaskGroup() as restarts:
                 for host in order:
                     if host in returned:
-                        if _is_ready(host):
+                        if self._has_done_its_part(host):
                             wanted, read_at = returned.pop(host)[1], world.loop.micros + _RETURN_TIME
                         elif (wanted := returned[host][0]).is_on(host):
                             continue
@@ -174,6 +174,12 @@ class DeployOperator:
         return all(host.node for host in members) and all(
             each is not None and (each.code.environment is not None or not each.code.id) for each in known
         )
+
+    def _has_done_its_part(self, host: Host) -> bool:
+        """Return whether a host that went back is ready. A removed host never is, but a placed group may need it."""
+        if host.context.is_member(host.id):
+            return host.node is not None and not host.node.why_not_ready()
+        return (request := self._request()) is None or request[0] is not host
 
     def _request(self) -> tuple[Host, SimGroup] | None:
         """Return the host that a group's message asks to start with the previous release, unless waiting helps too."""
@@ -244,11 +250,6 @@ def _has_switched(group: SimGroup, release: _Release) -> bool:
     wanted = [make for index, make in enumerate(classes) if index & release.mask == release.bits] or classes
     codes = [with_library(group.machines.code_of(make), release.library) for make in wanted]
     return any(code.may_run(in_force) for in_force in group.named_codes()[-1:] for code in codes)
-
-
-def _is_ready(host: Host) -> bool:
-    """Return whether a node is ready, or was removed and never will be."""
-    return not host.context.is_member(host.id) or (host.node is not None and not host.node.why_not_ready())
 
 
 def _has_reached(deployer: Deployer, fault: Deploy) -> bool:
