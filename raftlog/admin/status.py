@@ -294,7 +294,8 @@ def waiting_versions(view: GroupView) -> Iterator[str]:
                 if late
                 else "it rises when every member has reported support for a higher one"
             )
-            yield f"{label} {in_force} is in force: {waits} (`raftlog docs upgrading`)"
+            page = "`raftlog docs upgrading`" if label == "feature level" else "`raftlog docs class-upgrades`"
+            yield f"{label} {in_force} is in force: {waits} ({page})"
 
 
 def _different_code(view: GroupView) -> Iterator[str]:

@@ -93,8 +93,11 @@ class SnapshotFetcher:
         self._context.start_background(self._fetch(fetch))
 
     def remove_incomplete(self, now: Micros) -> None:
-        """Remove an incomplete snapshot once its source no longer keeps the snapshot for this node."""
-        if self._receiving is not None and now >= self._kept_until and not self._lock.locked():
+        """Remove an incomplete snapshot once its source no longer keeps it, or this node has a later one of its own."""
+        if self._receiving is None or self._lock.locked():
+            return
+        state, index = self._raft.state, self._receiving.manifest.meta.last.index
+        if now >= self._kept_until or (index < state.snapshot.index and not state.fence.reason):
             self._context.start_background(self.drop_incomplete())
 
     def _report_end(self, fetched: Manifest | None) -> None:

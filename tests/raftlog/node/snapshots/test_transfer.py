@@ -234,16 +234,22 @@ async def test_transfer_restarts_when_its_snapshot_is_gone() -> None:
     assert here.newest(G0) is not None
 
 
-async def test_incomplete_snapshot_is_removed() -> None:
+@pytest.mark.parametrize("has_caught_up", [False, True])
+async def test_incomplete_snapshot_is_removed(has_caught_up) -> None:
     disk = SimDisk(Random(9))
     here = await Snapshots.open(disk, CLUSTER, entropy=FixedClock(Random(9)).entropy, part_size=512)
     peer = BusyLeader(await open_snapshots(1))
     fetching, works = make_fetcher(here, peer, LEADER)
     await offer_repeatedly(fetching, works, peer, 1)
     assert len(await disk.names()) == 2
+    state = fetching._raft.state
+    state.fence = SimpleNamespace(reason="a fenced node may need an earlier snapshot")
+    fetching.remove_incomplete(HOLD_TIME // 2)
+    state.fence.reason, state.snapshot = "", SimpleNamespace(index=0)
     fetching.remove_incomplete(HOLD_TIME // 2)
     assert not works
-    fetching.remove_incomplete(2 * HOLD_TIME)
+    state.snapshot.index = 10**6 * has_caught_up
+    fetching.remove_incomplete(HOLD_TIME // 2 if has_caught_up else 2 * HOLD_TIME)
     await works.pop()
     assert await disk.names() == []
 
