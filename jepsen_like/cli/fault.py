@@ -47,7 +47,12 @@ def fault() -> None:
 
     The cluster must run with `raftlog cluster --faults`. A fault lasts until `raftlog fault heal`, unless you give
     --for. Nodes are n1, n2 and so on, `leader`, or `leader:NAME` for another state machine. Without NODES, a fault
-    applies to all nodes. Separate the nodes of one side, ORIGINS or TARGETS with commas. See `raftlog docs faults`.
+    applies to all nodes. Separate the nodes of one side, ORIGINS or TARGETS with commas. Names may have hyphens in
+    place of underscores.
+
+    An application's faults affect only its own addresses, not the console's. The cluster's --http-port and
+    --front-end-port set the application's ports. These nodes have no TLS, and Ctrl-C heals their faults before they
+    stop. See `raftlog docs faults`.
     """
 
 

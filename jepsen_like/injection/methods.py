@@ -99,7 +99,10 @@ class ClusterFaults(ABC, Generic[H]):
         return self._inject(faults.Squall(at=0, weather=weather, span=FOREVER))
 
     def disk_full(self, *nodes: str) -> H:
-        """Fill the disks of nodes. If a majority is full, writes fail without effect, and reads continue."""
+        """Fill the disks of nodes. If a majority is full, writes fail without effect, and reads continue.
+
+        Like all disk faults, this one outlasts a restart, and spares the scratch files of SQL, topics and tables.
+        """
         return self._inject(*(faults.DiskFull(at=0, node=node, span=FOREVER) for node in self._or_all(nodes)))
 
     def disk_slow(self, *nodes: str, latency: Duration = "100ms") -> H:
@@ -125,11 +128,18 @@ class ClusterFaults(ABC, Generic[H]):
         return self._inject(faults.Damage(at=0, node=node, how="flip", place=0.5, down=FOREVER))
 
     def wipe(self, node: str) -> H:
-        """Kill a node, and delete its data. When the fault ends, the node starts empty and replaces its former self."""
+        """Kill a node, and delete its data. When the fault ends, the node starts empty and replaces its former self.
+
+        Like `damage`, the fault fails if the cluster could not survive the loss.
+        """
         return self._inject(faults.Wipe(at=0, node=node, down=FOREVER))
 
     def wall_jump(self, *nodes: str, by: Duration = "1h") -> H:
-        """Set the wall clocks of nodes forward, or back with a negative duration such as `-1h`."""
+        """Set the wall clocks of nodes forward, or back with a negative duration such as `-1h`.
+
+        The jump outlasts a restart. If a majority is ahead, log time stays ahead after the fault has ended. To fire
+        timers in a test, use `advance_time` instead.
+        """
         offset = micros(by, signed=True)
         return self._inject(*(faults.WallJump(at=0, node=node, by=offset) for node in self._or_all(nodes)))
 
@@ -198,7 +208,12 @@ class ApplicationFaults(ABC, Generic[H]):
 
         raftlog's clients raise `CallUnknown` at their deadline. They get a result only if the command has an
         idempotency key, and an election or another fault makes them send it again. HTTP and Kafka clients see their
-        connection close. `share` works as in `lose_request`.
+        connection close, SQL drivers raise `OperationalError`, and unary gRPC gets `UNAVAILABLE`. A lost query raises
+        `CallFailed`. `share` works as in `lose_request`.
+
+        `call` is a method or its name, `"commit"` for SQL, a part of an HTTP request such as `"GET /kv/a"`, or a Kafka
+        request such as `"Produce"`. Redirects and rejections are skipped, but declared errors are not. A retry by your
+        code, or by an HTTP or Kafka library, is a new request: raise `times` to lose it too.
 
         Example:
             with app.lose_response(Bank.transfer):  # fails if the block makes no such call

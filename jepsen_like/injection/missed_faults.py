@@ -12,7 +12,13 @@ from jepsen_like.injection.traffic import FaultMissed, call_of
 
 
 class FaultMissedWarning(UserWarning):
-    """A fault that a test injected never fired, so the test may prove less than it seems to."""
+    """A fault that a test injected never fired, so the test may prove less than it seems to.
+
+    The warning comes in `check()` or at the end of the test, for a fault without a `with` block, or an application
+    that has sent nothing. It also comes if no fault of `chaos()` has touched an application's call. The fixture sees
+    only the calls of applications, and assumes that other calls meet the faults of nodes. In a simulated test, a fault
+    counts as fired if it fired under any seed.
+    """
 
 
 class Miss(NamedTuple):

@@ -28,7 +28,12 @@ _MAX_LISTED_CALLS = 8
 
 
 class FaultMissed(AssertionError):
-    """A fault that was to lose a call has found no matching call, or never can, so the test has proved nothing."""
+    """A fault that was to lose a call has found no matching call, or never can, so the test has proved nothing.
+
+    The error is raised at the end of the fault's `with` block, or at once for an evident typo in a method's name, or
+    an HTTP request without `http=True`. You may name a method that the test deploys later. If that name looks like a
+    typo of an existing method, import its class first.
+    """
 
 
 def call_of(fault: FixtureFault) -> str:

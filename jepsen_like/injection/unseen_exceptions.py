@@ -12,7 +12,15 @@ _FRAME = '  File "'
 
 
 class UnseenExceptionWarning(UserWarning):
-    """Users' code raised an exception that no caller saw, for example in a timer's command or in a handler."""
+    """Users' code raised an exception that no caller saw, for example in a timer's command or in a handler.
+
+    On real nodes, this also covers `session_ended`, migrations, and a command whose response was lost. In a
+    simulation, only a handler's exception is a warning, because handlers are retried; the others fail the run.
+
+    Example:
+        @pytest.mark.filterwarnings("ignore::jepsen_like.UnseenExceptionWarning")
+        def test_a_handler_that_fails(raft_cluster): ...
+    """
 
 
 class UnseenException(msgspec.Struct, frozen=True):

@@ -319,6 +319,10 @@ class BlockingEndpoints(Endpoints):
 class Application(ApplicationFaults[ActiveFault], BlockingEndpoints):
     """An application's own addresses for the cluster. Its faults affect every process that connects to them.
 
+    Redirects, direct connections and Kafka's metadata lead to these addresses too, but `status` and the console show
+    the nodes' own. The traffic passes through the test's process, so measure no speed there. Only the first state
+    machine with a TCP front end gets a port, and single calls cannot be lost if its protocol is your own.
+
     Example:
         app = raft_cluster.application()
         with app.lose_response():

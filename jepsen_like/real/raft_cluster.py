@@ -88,6 +88,13 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
     leader of the state machine named `sql`, and `leader:carts.3` means the leader of a shard. All nodes exit when
     the process that started them exits.
 
+    Under `coverage run -m pytest` or `pytest --cov`, the report includes the code that ran on the nodes, even on killed
+    nodes, without configuration or `coverage combine`. A node that crashes by itself loses its coverage data, and the
+    nodes' lines have no dynamic context.
+
+    A shared cluster keeps its state, its applications and its advanced time for later tests, and gets its removed
+    nodes back. Under pytest-xdist, each worker has its own clusters.
+
     Example:
         def test_failover(raft_cluster):
             old = raft_cluster.leader()
@@ -195,6 +202,8 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
 
         TTLs, leases and idempotency keys age by the same duration, and the nodes' wall clocks stay ahead. Open
         sessions are renewed, as their clients would have done. Handlers may still be running when the call returns.
+        A daily timer that sets itself again fires seven times in `"7d"`. The new time applies to all state machines,
+        and survives restarts and leader changes.
 
         Raises:
             HostFailed: a state machine had no working leader for two minutes.
@@ -259,6 +268,10 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
     def chaos(self, *faults: str, seed: int | None = None, interval: Duration = "2s") -> Chaos:
         """Inject one fault after another in the background, for the duration of a `with` block.
 
+        `crash`, `damage`, `wipe` and `squall` occur only if you name them. Upgrades and the faults of sessions and
+        subscribers never occur. `--chaos-seed`, or the mark's `seed`, also repeats the random numbers of `squall`,
+        `jitter` and `share`.
+
         Args:
             faults: the names of the methods to use, such as `"kill"` or `"lose_response"`. By default, all that keep
                 the nodes' files except `squall`, including those of the applications that exist already.
@@ -310,6 +323,9 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
         Call this method last in a test, because it stops all nodes until the next `heal`. Faults that never
         fired cause a `FaultMissedWarning`, exceptions that no caller saw an `UnseenExceptionWarning`, and a command
         that uses a clock, randomness or the outside world a `NondeterminismWarning`.
+
+        The comparison is that of `raftlog compare`, and covers every state machine, including tables and SQL. A
+        cluster of one node has nothing to compare.
 
         Raises:
             FaultMissed: a fault names a call that the cluster does not have.

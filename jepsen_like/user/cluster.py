@@ -43,6 +43,10 @@ class SimulatedCluster(ClusterFaults[SimulatedFault]):
     and `another_process`. `limit` is the virtual time after which an unfinished test fails, 10 minutes by default.
     Fixtures are created once per test, not once per seed.
 
+    A fault of `"leader"` needs a leader at that moment, so await `leader()` first. During `rolling_upgrade`, call the
+    old class, because commands of a higher `version` wait until every node has it. The new class may give other
+    results, and the final replay covers only the log before the upgrade. Simulated nodes have no TLS or roles.
+
     Example:
         @pytest.mark.simulate(machine=Counter, seeds=10)
         async def test_failover(cluster):
@@ -264,6 +268,8 @@ class SimulatedCluster(ClusterFaults[SimulatedFault]):
 
 class SimulatedApplication(ApplicationFaults[SimulatedFault]):
     """An application in a simulated cluster, with the faults of `jepsen_like.Application`.
+
+    A simulated application has no addresses. Its client takes a few virtual seconds to reconnect after `cut_off`.
 
     Example:
         app = cluster.application()

@@ -86,8 +86,9 @@ def simulate(
     - Shrinking a failure stops after 10 s, and the message then says so.
 
     `print`, `logging` and `breakpoint()` act once for each command, not on every node. Only the output of the first
-    failed run, or else of the first run that prints, is shown. A handler's exception causes an
-    `UnseenExceptionWarning`.
+    failed run, or else of the first run that prints, is shown, cut to its last 200 lines. A breakpoint stops only
+    in the first run that reaches it, so select a run with `pytest --simulate-seed`. Breakpoints are skipped without a
+    terminal, and in workers. A handler's exception causes an `UnseenExceptionWarning`.
 
     Every duration is a `timedelta`, or a text such as `"10s"`.
 
@@ -126,13 +127,15 @@ def simulate(
         invariant: a function `invariant(machines)`, called between commands with state machines of the cluster. The
             function raises or returns False if the invariant is violated.
         afterwards: an `async def afterwards(client)`, called after the faults and the recovery, once through each
-            healed node.
+            healed node. A final read there lets `check` notice a loss near the end of the run.
         machine_faults: whether commands may raise undeclared exceptions.
         slow: the CPU time above which a command is too slow, or None for no limit. This time is measured, not
             simulated, and is scaled down on a very slow computer. The limit is ten times higher for generated
             calls, whose arguments may be larger than those of real clients. A command close to the limit can pass
             on one host and fail on another.
-        another_process: whether to replay every log in a process with a different hash seed.
+        another_process: whether to replay every log in a process with a different hash seed. That process must be
+            able to import the class, so pass False for a class that is defined inside a function. Bugs that depend on
+            set order or `hash()` then go undetected.
         workers: the number of worker processes, which are forks of this process. Under coverage.py, this process
             runs all seeds.
         keep_going: whether to run all seeds and report the failures, instead of raising the first failure.

@@ -1,4 +1,4 @@
-"""The tests and the commands in the two guides on faults work as shown."""
+"""The tests and the commands in docs/faults.md work as shown."""
 
 import json
 import re
@@ -16,14 +16,16 @@ from tests.support import ROOT
 from tests.support.processes import raftlog
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
-FAULTS, ERRORS = ((ROOT / "docs" / name).read_text() for name in ("faults.md", "provoking-errors.md"))
+FAULTS = (ROOT / "docs" / "faults.md").read_text()
+ERRORS = (ROOT / "examples" / "mistakes" / "test_errors.py").read_text()
 
 
-@pytest.mark.parametrize("page, count", [(FAULTS, 5), (ERRORS, 17)], ids=["faults", "errors"])
-def test_the_tests_of_a_guide_pass(tmp_path, page, count):
-    for name, code in BLOCK.findall(page):
-        with (tmp_path / name).open("a") as file:
-            file.write(code)
+@pytest.mark.parametrize(
+    "files, count", [(BLOCK.findall(FAULTS), 8), ([("test_errors.py", ERRORS)], 17)], ids=["faults", "errors"]
+)
+def test_the_tests_of_the_guide_pass(tmp_path, files, count):
+    for name, code in files:
+        (tmp_path / name).write_text(code)
     printed = run_pytest(
         tmp_path,
         "-p",
@@ -31,9 +33,14 @@ def test_the_tests_of_a_guide_pass(tmp_path, page, count):
         "-o",
         "asyncio_default_fixture_loop_scope=function",
         "--tb=short",
-        "--simulate-seeds=1",
+        "--strict-markers",
     )
     assert f"= {count} passed in" in printed, printed
+
+
+def test_the_first_test_is_short_enough_for_a_newcomer_to_copy():
+    _, code = BLOCK.findall(FAULTS)[0]
+    assert len(code.partition("def ")[2].splitlines()) <= 10
 
 
 def test_a_failure_shows_the_timeline_and_the_seed(tmp_path):
@@ -63,6 +70,11 @@ def local_cluster(*flags):
 def test_the_commands_work_only_with_the_flag(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     _, commands = re.findall(r"^```sh\n(.*?)^```$", FAULTS, re.MULTILINE | re.DOTALL)
+    commands += (
+        "raftlog fault squall --jitter 20ms --loss 0.01 --dir demo\n"
+        "raftlog fault lose_request --share 0.1 --seed 4 --dir demo  # prints seed 4\n"
+        "raftlog fault heal --dir demo\n"
+    )
     with local_cluster("--faults"):
         for line in commands.splitlines():
             result = raftlog(*shlex.split(line, comments=True)[1:])

@@ -25,7 +25,7 @@ def blocks(text: str, language: str) -> list[str]:
 @pytest.mark.real
 @pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
-@pytest.mark.parametrize("page, outputs", [("README.md", 2), ("docs/tutorial.md", 6)])
+@pytest.mark.parametrize("page, outputs", [("README.md", 3), ("docs/tutorial.md", 6)])
 @pytest.mark.parametrize("max_seeds", ["1", pytest.param(None, marks=pytest.mark.accept)])
 def test_a_reader_gets_what_the_page_promises(tmp_path, monkeypatch, page, outputs, max_seeds) -> None:
     if max_seeds:

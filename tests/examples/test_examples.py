@@ -41,7 +41,7 @@ def test_every_folder_is_listed_and_has_its_test() -> None:
     assert (
         sorted(re.findall(r"\]\((\w+)/README.md\)", (ROOT / "examples" / "README.md").read_text())) == folders
     )
-    assert sorted([*EXAMPLES, "pysyncobj"]) == folders
+    assert sorted([*EXAMPLES, "moving_out", "pysyncobj"]) == folders
     for page in (ROOT / "examples").glob("*/README.md"):
         for target in re.findall(r"\]\((\.[^)#]+)", page.read_text()):
             assert (page.parent / target).exists(), f"{page} leads to {target}"

@@ -188,7 +188,12 @@ def verify_command(invocation: Invocation, file: Path) -> None:
 @json_option
 @click.pass_obj
 def export_command(invocation: Invocation, backup: Path, file: Path, machine: str) -> None:
-    """Export the database of an `SqlMachine` from BACKUP to the SQLite file DATABASE."""
+    """Export the database of an `SqlMachine` from BACKUP to the SQLite file DATABASE.
+
+    rqlite's shell loads the file with `.restore`. For PostgreSQL, run pgloader with `--cast "type real to float using
+    float-to-string"`, or it silently rounds `real` columns. Read its output, because it can exit with code 0 after an
+    error. Then recreate views, triggers, constraints, defaults and generated ids.
+    """
     with spinner("exporting"):
         size = export_database(backup, file, machine)
     invocation.report({"file": str(file), "bytes": size}, f"wrote {file}, {size} bytes")

@@ -11,7 +11,7 @@ The argument depends on the following:
 
 - Clocks. No clock runs more than a quarter faster than another (see `DRIFT_SHARE`). The clock counts suspended time
   and is never set. A virtual machine that is paused without its clock noticing breaks the argument, as `raftlog
-  docs read-consistency` explains.
+  docs guarantees#read-consistency` explains.
 - The time is read after the read arrives. The time from the start of a node's time slice is too early, because
   reads may arrive during the slice.
 - Transfers. Voters ignore their promise for a transfer target, so the first `TimeoutNow` ends the lease for the

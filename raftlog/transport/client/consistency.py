@@ -1,4 +1,4 @@
-"""The consistency levels that a client can choose for reads (`raftlog docs read-consistency`)."""
+"""The consistency levels that a client can choose for reads (`raftlog docs guarantees#read-consistency`)."""
 
 from enum import IntEnum
 from typing import ClassVar
@@ -22,6 +22,17 @@ class Level(msgspec.Struct, frozen=True):
     """The consistency level of a read, which says how stale the result may be.
 
     The text forms are `linearizable`, `lease`, `at-least:1207`, `bounded:500ms`, `own-writes` and `local`.
+
+    A linearizable read through `Client` or `BlockingClient` usually takes one round trip, without clocks or settings:
+    the client asks followers, its witnesses, to confirm the leader while the query runs. Reads take two round trips
+    over HTTP, with `follow=False`, and in a program that reads only a few times.
+
+    At `LEASE`, followers promise not to vote for one election timeout after each heartbeat, even if the leader
+    crashes. The leader asks for these promises from its first lease read until ten election timeouts after its last.
+    Without them, it makes a linearizable read. Jumps of the wall clock and an ordinary suspend do no harm.
+
+    At `OWN_WRITES` and `at_least`, a node that lags waits until it has caught up. After one election timeout, the
+    client tries another node.
 
     Example:
         await client.at(Level.LOCAL).call(Counter.read)
@@ -56,7 +67,8 @@ class Level(msgspec.Struct, frozen=True):
     def bounded(seconds: Duration) -> "Level":
         """Return a level that allows reads to be stale by up to this duration.
 
-        A read reflects every command that completed longer than that before the query arrived.
+        A read reflects every command that completed longer than that before the query arrived. The node contacts the
+        leader only when its last confirmation is older, and rejects the query if no majority is reachable then.
         """
         seconds = to_seconds(seconds)
         if not 0 <= seconds < 1e9:

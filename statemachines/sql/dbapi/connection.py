@@ -170,7 +170,7 @@ class Connection:
             cached_statements: ignored, because the nodes cache the statements.
             machine: the name of the database, if the cluster has several.
             limit_factor: multiplies the limits on the steps and the growth of a transaction, by up to 1,000.
-            reads: `lease` lets the leader answer reads without asking its followers (`raftlog docs read-consistency`).
+            reads: `lease` lets the leader answer reads without asking its followers (`raftlog docs guarantees`).
             foreign_keys: `on` or `off`, for a program that sends no `pragma foreign_keys`. With `off`, commits check
                 no references, as in `sqlite3`.
         """

@@ -1,4 +1,4 @@
-"""The pytest fixture `raft_cluster`: the examples of docs/raft-cluster.md, and faults that last until `heal`."""
+"""The pytest fixture `raft_cluster`: its options, and faults that last until `heal`."""
 
 import asyncio
 import re
@@ -21,9 +21,8 @@ from statemachines.kv import KeyValue
 from tests.docs.pages import BLOCK
 from tests.jepsen_like.user.pytest_subprocess import run_pytest
 from tests.raftlog.checks.careless import Unannotated
-from tests.support import ROOT
 
-PAGE = (ROOT / "docs" / "raft-cluster.md").read_text(encoding="utf-8")
+EXAMPLES = Path(__file__).with_name("more_examples.md").read_text(encoding="utf-8")
 
 FAILS = """
 import pytest
@@ -102,24 +101,11 @@ def test_of_no_scope(raft_cluster):
 
 @pytest.mark.real
 @pytest.mark.slow
-def test_the_page_runs_as_it_is_printed(tmp_path: Path) -> None:
-    files = dict(BLOCK.findall(PAGE))
-    assert list(files) == [
-        "test_greeting.py",
-        "test_counter.py",
-        "test_ttl.py",
-        "test_roles.py",
-        "test_deploy.py",
-        "test_carts.py",
-        "test_shared.py",
-        "test_app.py",
-    ]
-    body = files["test_greeting.py"].partition("def ")[2]
-    assert len(body.splitlines()) <= 10, "the first test is for a newcomer to copy"
-    for name, text in files.items():
+def test_the_examples_of_further_options_pass(tmp_path: Path) -> None:
+    for name, text in BLOCK.findall(EXAMPLES):
         (tmp_path / name).write_text(text, encoding="utf-8")
-    output = run_pytest(tmp_path, "-q", "--strict-markers")
-    assert "9 passed" in output, output
+    output = run_pytest(tmp_path, "-q", "--strict-markers", "--simulate-seeds=1")
+    assert "7 passed" in output, output
 
 
 @pytest.mark.real

@@ -20,6 +20,7 @@ BUGS = {
     "simulate.md": "cell stock",
 }
 MORE_EXAMPLES = {"mistakes.md": [Path(__file__).with_name("more_mistakes.md")]}
+MORE_EXAMPLES["simulate.md"] = [Path(__file__).with_name("more_simulations.md")]
 
 
 def blocks(page: str) -> tuple[dict[str, str], dict[str, str], dict[str, str]]:

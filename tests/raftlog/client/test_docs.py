@@ -1,4 +1,4 @@
-"""The programs in docs/client.md and docs/read-consistency.md run as they are printed."""
+"""The programs in docs/client.md and docs/guarantees.md run as they are printed."""
 
 from typing import Any
 
@@ -51,7 +51,7 @@ async def test_a_name_is_registered_only_once(cluster: FakeCluster) -> None:
 
 async def test_the_program_of_the_read_levels_reads_its_own_write(cluster: FakeCluster) -> None:
     async with cluster:
-        await run_blocks("docs/read-consistency.md", 1)["example"](["a:1"])
+        await run_blocks("docs/guarantees.md", 1)["example"](["a:1"])
     assert cluster.log.machine.get("greeting").value == b"hello"
 
 

@@ -1,4 +1,4 @@
-"""Follows the export commands of docs/comparison.md on a real cluster and a real etcd."""
+"""Follows the export commands of examples/moving_out/README.md on a real cluster and a real etcd."""
 
 import json
 import shutil
@@ -58,7 +58,7 @@ def test_the_exports_contain_the_rows_and_keys_of_the_cluster(tmp_path):
             database.execute("insert into orders values (?, ?, ?, ?)", ROW)
             database.commit()
 
-    follow("docs/comparison.md", tmp_path, populate=populate)
+    follow("examples/moving_out/README.md", tmp_path, populate=populate)
 
     with closing(sqlite3.connect(tmp_path / "shop.db")) as exported:
         assert exported.execute("select * from orders").fetchall() == [ROW]

@@ -1,40 +1,28 @@
-# Provoke each error
+"""Provokes each error that an application must handle, and handles it correctly."""
 
-Each error that an application must handle takes one line to provoke. In this table, `app` is `raft_cluster.application()`, and the
-client connects to its addresses: see [Inject faults](faults.md). [The example](../examples/mistakes/README.md) has three programs
-that handle an error wrongly, with tests that notice.
+import json
+import time
+from contextlib import closing
+from datetime import timedelta
+from http.client import HTTPConnection
 
-| Error | Line | Correct handling |
-| --- | --- | --- |
-| [`CallUnknown`](client.md#outcomes), applied | `app.lose_response()` | [retry with an idempotency key](#calls) |
-| `CallUnknown`, not applied | `app.lose_request()` | the same |
-| `CallFailed` | `raft_cluster.disk_full()`; for a query, `app.cut_off()` | [retry, or report the failure](#calls) |
-| [`SessionLost`](client.md#sessions) | `app.expire_sessions()` | [acquire bound locks again](#sessions-and-locks) |
-| `SessionExpired` | `app.expire_sessions(during=Locks.use)` | the same; the command may have been applied |
-| [`LockLost`](locks.md#how-a-block-is-ended) | `app.cut_off()` | [stop working](#sessions-and-locks) |
-| `LockBusy` | `with held(observer, "job"):` | [skip the work, or try later](#sessions-and-locks) |
-| [`Compacted`](events.md#recover-from-missed-events) | `raft_cluster.compact_events()` | [read the state again](#events) |
-| `HistoryChanged` | `start = Position.parse("1.0.0@0123456789abcdef-0")` | the same |
-| `TooManySubscribers` | `raft_cluster.reject_subscribers()` | [subscribe again later](#events) |
-| SQL: a commit's outcome is unknown | `app.lose_response()` | [call `commit()` again](#sql) |
-| SQL: `Conflict` | `other.executescript("update ...")` after a read | [repeat the transaction](#sql) |
-| SQL: `database is locked` | `other.execute("begin immediate")` | [try later](#sql) |
-| [HTTP](http.md#handle-errors-and-retries) 503 | `raft_cluster.disk_full()` | [retry with the same `Idempotency-Key`](#http) |
-| HTTP 504 | `raft_cluster.disk_stall()` | the same |
-| HTTP: a broken connection | `app.lose_response()` | the same |
-| Kafka: a lost acknowledgement | `app.lose_response("Produce")` | [enable idempotence](#kafka) |
-
-Declared errors, `MachineFault`, `BadCommand` and `IdempotencyKeyReused` follow from the arguments of a call, and need no fault.
-
-## Calls
-
-The sections of this page form one file. A client waits for its whole deadline, so a short deadline keeps these tests quick.
-
-```python
-# test_errors.py
 import pytest
-from raftlog import CallFailed, CallUnknown
-from statemachines.kv import KeyValue
+from confluent_kafka import Producer
+
+from raftlog import (
+    CallFailed,
+    CallUnknown,
+    Compacted,
+    HistoryChanged,
+    Position,
+    SessionExpired,
+    SessionLost,
+    TooManySubscribers,
+)
+from statemachines.held import LockBusy, LockLost, held
+from statemachines.kv import Changed, KeyValue
+from statemachines.lock import Locks
+from statemachines.sql import dbapi
 
 pytestmark = pytest.mark.raft_cluster(machine=["kv", "locks", "sql", "topics"], http=True, scope="module")
 
@@ -69,20 +57,6 @@ def test_a_failed_call_is_simply_retried(raft_cluster, client):
     with raft_cluster.disk_full(), pytest.raises(CallFailed):
         client.options(deadline="2s").call(KeyValue.increment, "failed")
     assert client.call(KeyValue.increment, "failed") == 1
-```
-
-## Sessions and locks
-
-To let a second holder take over in the same thread, give its `held` a `timeout`: locks are [not reentrant](locks.md#limits).
-
-```python
-# test_errors.py
-import time
-from datetime import timedelta
-
-from raftlog import SessionExpired, SessionLost
-from statemachines.held import LockBusy, LockLost, held
-from statemachines.lock import Locks
 
 
 @pytest.mark.parametrize("during, error", [("", SessionLost), (Locks.use, SessionExpired)])
@@ -100,18 +74,9 @@ def test_work_ends_with_its_lock(app, client):
 
 
 def test_a_busy_lock_skips_the_work(client, observer):
+    """Locks are not reentrant, so a second `held` in the same thread needs a `timeout`."""
     with held(observer, "job"), pytest.raises(LockBusy), held(client, "job", timeout="0s"):
         pytest.fail("two holders are working")
-```
-
-## Events
-
-A subscriber gets `Compacted` only if it has missed events. For a running subscriber, write and compact within `app.cut_off()`.
-
-```python
-# test_errors.py
-from raftlog import Compacted, HistoryChanged, Position, TooManySubscribers
-from statemachines.kv import Changed
 
 
 def next_value(client, start):
@@ -120,6 +85,7 @@ def next_value(client, start):
 
 
 def test_missed_events_are_replaced_by_the_state(raft_cluster, client):
+    """To make a running subscriber miss events, write and compact within `app.cut_off()`."""
     _, saved = client.call_with_position(KeyValue.get, "price")
     client.call(KeyValue.put, "price", b"2")
     raft_cluster.compact_events()
@@ -138,15 +104,6 @@ def test_a_rejected_subscriber_misses_nothing(raft_cluster, client):
     with raft_cluster.reject_subscribers(), pytest.raises(TooManySubscribers):
         next_value(client, saved)
     assert next_value(client, saved) == b"4"
-```
-
-## SQL
-
-```python
-# test_errors.py
-from contextlib import closing
-
-from statemachines.sql import dbapi
 
 
 @pytest.fixture
@@ -188,14 +145,6 @@ def test_a_locked_database_is_tried_later(db, other):
     other.rollback()
     db.execute("pragma busy_timeout = 4000")
     assert db.execute("delete from stock").rowcount == 1
-```
-
-## HTTP
-
-```python
-# test_errors.py
-import json
-from http.client import HTTPConnection
 
 
 def increment(app, key, timeout):
@@ -218,19 +167,11 @@ def test_a_broken_connection_is_retried_with_the_same_key(app):
     with app.lose_response(), pytest.raises(ConnectionError):
         increment(app, "broken", "60s")
     assert increment(app, "broken", "60s") == (200, 1)
-```
-
-## Kafka
-
-Kafka's producers retry by themselves. Without idempotence, the record is then stored twice:
-
-```python
-# test_errors.py
-from confluent_kafka import Producer
 
 
 @pytest.mark.parametrize("idempotent, offset", [(True, 0), (False, 1)])
 def test_only_an_idempotent_producer_writes_once(app, idempotent, offset):
+    """Kafka's producers retry by themselves. Without idempotence, the record is then stored twice."""
     producer = Producer({"bootstrap.servers": ",".join(app.front_ends), "enable.idempotence": idempotent})
     offsets = []
     with app.lose_response("Produce"):
@@ -239,4 +180,3 @@ def test_only_an_idempotent_producer_writes_once(app, idempotent, offset):
         )
         producer.flush(60)
     assert offsets == [offset]
-```
