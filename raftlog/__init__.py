@@ -19,7 +19,7 @@ The public API, by task:
 - Watch a query: `QueryWatch` (`raftlog docs watch`).
 - Subscribe to events: `Event`, `Subscription`, `Position`, `NOW`, `Compacted`, `HistoryChanged` (`raftlog docs
   events`).
-- Act on events on the leader: `handler`, `Delivery`, `LeadershipLost` (`raftlog docs side-effects`).
+- Act on events on the leader: `handler`, `Delivery`, `LeadershipLost` (`raftlog docs events#side-effects`).
 - Print untrusted text: `printable`. Read users' text files: `decode_text`, `read_lines`, `SqlScript`.
 - Classify SQL: `SqlStatement`.
 - Make a written file durable: `sync_file`.

@@ -69,7 +69,7 @@ _EXCEPTIONS_FILE = "unseen-exceptions.jsonl"
 _REMEDY = (
     "Commands must be deterministic: they may not read a clock, randomness or anything else outside the state, and "
     "queries may change nothing. A difference in 'client sessions' means that a command has returned different "
-    "results. `jepsen_like.simulate` finds the line; see `raftlog docs mistakes`."
+    "results. `jepsen_like.simulate` finds the line; see `raftlog docs state-machines#common-mistakes`."
 )
 
 

@@ -83,6 +83,11 @@ def check_machine(
     their arguments may be the reason. A class gets the same generated calls on every computer; if a time limit
     skips some, an `IncompleteCheckWarning` says so.
 
+    The checks cannot see what compiled extensions do, or that a command depends on constants such as `sys.platform`
+    and `__file__`. Lost digits are found only in a call with a large enough integer, which is generated if the
+    parameter's limit is that high or its name has a word such as `nanos`. If a pydantic validator rejects most
+    generated values, add `Field(examples=[...])`.
+
     `print`, `logging` and `breakpoint()` act once for each command, not in every replica. Of generated commands, only
     the output of the shrunk log, or else of the last log, is shown.
 

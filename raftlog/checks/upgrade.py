@@ -95,8 +95,27 @@ def check_upgrade(
     `revision` are skipped, which is how you approve a fix. The class must keep its old behavior until the cluster
     reaches the higher `version`, so commands run with the old class's version.
 
-    A node that starts with a changed class makes the same comparison on the newest 10,000 commands of its log, using
-    the sources that it keeps in `code` or `code-GROUP` in its data directory. That check has these limits:
+    A deployment has these rules for stored values:
+
+    - Enum members keep their values, so add to an `auto()` enum at its end, and never reuse the value of a removed
+      member. The fields of a `NamedTuple`, `array_like` struct or event, and a pending timer's parameters, keep their
+      order. Removing a member or field that the state uses needs a migration.
+    - A new name at an old number or position counts as a rename only if nothing else in that type changes, because
+      several renames could hide a reordering. Rename one per deployment, or approve them together.
+    - A new field whose default varies, such as `uuid4`, is rejected even with approval: assign it in a migration.
+    - A default cannot change while a stored object lacks that field. Assign the field in a migration, or first deploy
+      the class as atomic (a struct without `omit_defaults`), and let such timers and unhandled events end.
+    - If the old code has stored a value of the wrong type, an approval converts a number, and otherwise drops the
+      smallest field or row around the value.
+    - A table that keeps its types is linked, and no row is read. Other tables are converted ahead of time, into a
+      copy on disk. Without a migration, a key type can change only between an enum or `NamedTuple` and its plain
+      values. A `dict` that becomes a `Table` loses its order of insertion.
+    - In `migrate`, `self.orders = old.open` renames a table, and a loop over `old.open.items()` converts it in
+      constant memory if the loop builds new values. Calls wait for the whole loop.
+
+    Without `--accept-code results`, a node that starts with a changed class makes the same comparison on the newest
+    10,000 commands of its log, and exits if one differs. The node uses the sources that it keeps in `code` or
+    `code-GROUP` in its data directory. That check has these limits:
 
     - It stops after 10 seconds, but covers at least the last 100 commands. Commands that fail with the old class, or
       that the old class does not know, are ignored.
@@ -113,7 +132,7 @@ def check_upgrade(
       on a node that has no stored sources, such as a new member.
     - If the stored sources cannot be imported or the class is not deterministic, the node starts and logs why.
     - Data files and installed packages do not count as changes. If they alter results, the node is fenced
-      (`raftlog docs divergence`).
+      (`raftlog docs troubleshooting#divergence`).
 
     Args:
         old: the previous class, from a copy of its file or renamed in the same file.

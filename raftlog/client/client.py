@@ -349,6 +349,9 @@ class Client(Calls):
 
         The events of a sharded state machine are merged, and are in order only within each shard.
 
+        With `start=NOW`, entering the subscription needs a majority of the nodes, and raises `CallFailed` without it.
+        You then receive the events of every command that any client sends afterwards.
+
         Args:
             start: a position from an earlier subscription or from `call_with_position`; by default the very first
                 event. `NOW` skips the history up to the moment when the subscription is entered or first awaited.

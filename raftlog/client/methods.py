@@ -372,6 +372,11 @@ class Calls:
 
         Unlike `call`, the proxy's methods are not statically typed.
 
+        Without a name, a call goes to the state machine of the class that defines the method. If `Shop` extends
+        `KeyValue` and you add `kv`, calls of `Shop.put` therefore go to `kv`. Of two state machines with the same
+        class, the one with the default name gets the call. An ambiguous call fails with a list of the names.
+        Sessions, pipelines and log positions each belong to a single state machine.
+
         Example:
             await client.machine("visits").call(Counter.add, 3)
             await client.machine(Counter).add(3)

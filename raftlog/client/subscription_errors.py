@@ -18,7 +18,7 @@ class Compacted(Portable, Exception):
     """The subscription's next events have been deleted on every reachable node.
 
     Read the state again and subscribe from its position (`raftlog docs events`), or resume at `first` and miss the
-    deleted events.
+    deleted events. A node that received its state as a snapshot has only the events after that snapshot.
 
     Example:
         try:
@@ -61,6 +61,11 @@ class TooManySubscribers(SubscriptionRefused):
     """Every node that could serve the subscription has reached its limit of subscribers or connections.
 
     No event is lost: wait for the subscription's next event again later, or subscribe from its `position`.
+
+    A node serves up to 1,024 subscribers, and sends further subscribers to the other nodes. This error comes after a
+    few seconds, or after 30 seconds while another node is down. HTTP responds with status 503 and the type
+    `too_many_subscribers`. To make room, let one subscription with a shorter prefix serve several readers, or add
+    nodes.
 
     Example:
         try:

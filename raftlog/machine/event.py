@@ -37,6 +37,7 @@ class Event(msgspec.Struct, array_like=True):
     """The base class of events, which a command sends to subscribers with `context.emit`.
 
     The class name is the wire id. A later version may append fields with defaults; older subscribers ignore them.
+    An event can reach a subscriber before or after the response to its command.
 
     A class whose events concern every key that starts with the event's key sets `key_is_prefix: ClassVar[bool] = True`.
     Subscribers to a longer prefix then receive those events too.
@@ -73,6 +74,7 @@ class Position(msgspec.Struct, frozen=True, order=True, array_like=True, dict=Tr
 
     A position that a client returns also has its `history`, and is written `17.0.2@8c1f0a52e9b7d634-0`. Save it as
     text or with pickle. The history is not a field, so comparisons, msgspec's encodings and `replace` ignore it.
+    Every stream accepts a position without a history, even after a restore.
 
     A position in all shards of a state machine has one position for each shard in `shards`, and its fields are their
     sums. It is written `17.0.2,9.0.0@8c1f0a52e9b7d634-1x2`. Compare such positions with `has_reached`, and also

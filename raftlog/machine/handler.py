@@ -98,7 +98,16 @@ def handler(
 
     Annotate the first parameter with an event type, or with a union of event types. The optional second parameter
     receives a `Delivery`. If the function raises or times out, it gets the same event again after a backoff. It is
-    cancelled when its node stops leading. Each shard has its own order. `raftlog docs side-effects` has the rest.
+    cancelled when its node stops leading. Each shard has its own order. See `raftlog docs events#side-effects`.
+
+    - The backoff doubles from a quarter of a second to 30 seconds.
+    - A leader that is cut off or paused may finish one attempt after its successor has gone on.
+    - Cancelling does not stop a thread, and a node's handlers share 512 threads. Give blocking calls a timeout.
+    - Each event costs one more write, which the next event waits for. For more throughput, emit one event for many
+      items.
+    - A handler's calls need no role, and continue while a full backlog rejects other commands.
+    - In a simulation, a handler cannot use the network, threads, processes, real clocks or the `random` module, and
+      its commands are not in the history that a model checks.
 
     Args:
         machine: the class that emits the events. Its module or package must define or import the handler.

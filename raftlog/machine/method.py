@@ -250,6 +250,34 @@ def command(
       again. To accept several classes, annotate their union.
     - Prefer `x: int | None = None` to `x: int = None`. The short form works, but a timer must pass a valid value for
       such a parameter, and in a `NamedTuple` only the last fields can keep such a default.
+    - Use `Annotated[str, ...]` in place of a subclass of `str`, and give a generic model its type arguments. Abstract
+      models and SQLModel tables are rejected. raftlog runs an import of a type under `if TYPE_CHECKING:`.
+    - JSON for a union is read as the first member that fits, unless it names the member, as in `{"$type": "Dog",
+      "value": {...}}`. In a union of models, pydantic chooses.
+    - Models, sets, JSON values, paths, time zones, addresses and ambiguous unions are encoded in Python, which is
+      slower. A set is sorted for each iteration and each `pop`.
+    - A node that lacks a time zone of your data stops applying until you update its `tzdata`.
+
+    Rules for pydantic models:
+
+    - The log stores field names, private attributes, extra fields and the zone of a datetime. `model_post_init` does
+      not run again. Over HTTP, a model has pydantic's JSON, with its aliases and serializers, but an override of
+      `model_dump` does not apply.
+    - Validators and serializers run on the node that serves an HTTP request, with that node's rights. Do not return a
+      model whose serializer reads the files or URLs that a caller names.
+    - If a validator or a dataclass generates an id, a repeated HTTP request with an `Idempotency-Key` gets
+      `idempotency_key_reused`, although the first request was applied. Send the id yourself.
+
+    Rules for partial updates:
+
+    - In your own modules, `model_copy`, `model_construct`, `replace`, `evolve`, `_replace`, `setattr` and assignments
+      to a model with nested objects convert each new value to its field's type. A nested dict needs all required
+      fields. Other assignments, constructors and changes to containers are not checked.
+    - If a mistyped value or an unknown field remains in the state, the command fails with `TypeError`, and that
+      update is undone. Its other changes stand, unless the class is atomic. Undoing searches the state, so a large
+      state pauses; under an `except` that catches `TypeError`, the update raises at once instead.
+    - Outside an atomic class, a mistyped value that has spread, as in `self.total += order.cents`, is found and
+      undone only in a sample of the state. A value that stays makes snapshots fail until a command corrects it.
 
     Args:
         function: the method, when the decorator is used without parentheses.

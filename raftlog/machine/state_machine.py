@@ -313,6 +313,9 @@ class Context:
         - Delays are only as accurate as the leader's monotonic clock, and take up to a ninth longer while log time is
           ahead of the clocks. While timers are pending, an idle leader writes an entry every 1 to 60 seconds, so that
           a leader change loses no more than that time.
+        - Pending timers are kept in memory. A timer runs under the code that is in force when it fires.
+        - An undeclared exception of a timer, including `TableLimitExceeded`, shows in `raftlog status` for an hour or
+          until the node restarts, and fails a simulation.
 
         Raises:
             TypeError: `method` is not a command, the arguments do not match it, or the delay is not an integer or
@@ -389,6 +392,11 @@ class Context:
 
         The rollback covers rows, attributes, events and timer changes. Objects of the state are restored in place, so
         your variables still refer to the state. Other local values and `random` are not rolled back. Blocks may nest.
+
+        Values are checked when the command returns, so a value that does not fit fails the whole command. A block
+        keeps up to 64 MiB of old rows. Its start copies the attributes that the command has used, and the mutable
+        rows that your code still refers to. A loop with a block for each of thousands of arguments should therefore
+        store copies of them, or it takes quadratic time.
 
         Raises:
             TypeError: the class is not atomic (`raftlog docs tables`).
@@ -487,6 +495,10 @@ class StateMachine(ABC):
     every call, so keep them small. Attributes that cannot be copied are not reset, nor are thread locals in a class,
     an object or a module that a command imports, so no result may depend on them. Create an object that is bound to
     its thread, such as a `sqlite3` connection, in the `__init__` of a `threading.local` subclass.
+
+    Other module-level objects must be thread-safe. Change process-wide settings, such as the locale, at import and
+    never in a command; a command cannot set signal handlers. A slow command causes no election and stops no other
+    state machine, unless it holds the GIL in a long call into C code, such as sorting millions of items.
 
     Example:
         class Register(StateMachine):

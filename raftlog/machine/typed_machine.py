@@ -119,6 +119,23 @@ class Machine(StateMachine):
     - A snapshot is discarded if restoring it would change the state. Examples are a tuple under `list[int]`, a
       `defaultdict` as a value of a `dict`, one object in two places, a time zone that is not a fixed offset, and an
       integer of over 64 bits. `check_machine` finds these cases.
+    - A state below 1 MiB keeps its snapshot if only types, time zones or sharing would change, with a warning up to
+      64 KiB. That exception ends with a model, set, JSON value, path, `ZoneInfo`, address or ambiguous union.
+    - A method must not change a list or dict of the class itself. Loading such a class warns, and names the line.
+    - In a query, read a `defaultdict` with `get`, because `[]` adds a missing key. A node removes that key from an
+      attribute again, but not from a nested `defaultdict`.
+    - Each command finds the caches of `cached_property`, `cache` and `lru_cache` empty, on the class and on the
+      values in its state; queries share them until the next command. A class with its own `capture` manages its
+      caches.
+
+    Rules for the attributes of an atomic class, in addition to those for values in `Table`:
+
+    - Every exception rolls back, also in a timer's command, `session_ended` and `begin_history`. A command whose
+      result is too large to send has not raised, so its changes remain. A query's changes last until it returns.
+    - An attribute keeps the kind of container that `__init__` has assigned, such as a `defaultdict`. `__init__` must
+      not assign one mutable object to two attributes.
+    - A command that sets an attribute without an annotation fails.
+    - `vars(self)` does not contain the attributes, and other threads must not read them.
 
     Rules for inheritance:
 
@@ -126,8 +143,13 @@ class Machine(StateMachine):
     - A node rejects an unannotated attribute, unless a base has its own snapshot methods, as `KeyValue`, `Queue`,
       `Lists`, `GrowSet`, `Sql` and `Topics` do. Then the attribute is reset on every restore, with a warning in the
       log, so no result may depend on it.
-    - With such a base, some types of attributes count as unannotated (`raftlog docs types`). `Sql` and `Topics`
-      reject annotated attributes.
+    - With such a base, an attribute with models, JSON values, paths, time zones, addresses or ambiguous unions counts
+      as unannotated, unless a command or query uses such a type too. The class cannot be atomic or have a table.
+    - `Sql` and `Topics` keep their state in files, so they reject annotated attributes and other state machines as
+      bases.
+    - raftlog calls `check`, `apply`, `query` and a few other methods, and sets attributes such as `_state`. A member
+      of yours with such a name gets a warning, or the class is rejected if that would break all commands or all
+      queries. An override that accepts the same arguments is fine.
 
     Example:
         class Counter(Machine):

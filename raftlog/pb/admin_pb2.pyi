@@ -1913,7 +1913,7 @@ Global___RecordGroupStatus: _TypeAlias = RecordGroupStatus  # noqa: Y015
 
 @_typing.final
 class HandlerStatus(_message.Message):
-    """One handler's progress in one group (`raftlog docs side-effects`)."""
+    """One handler's progress in one group (`raftlog docs events#side-effects`)."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.virtual_time
 OFTEN = Retention(entries=40, keep_entries=5)
 
 
-UPGRADE_TEST, JOBS, MIGRATION = python_blocks("docs/class-upgrades.md")
+JOBS, MIGRATION, UPGRADE_TEST = python_blocks("docs/class-upgrades.md")
 WITH_A_NEW_FIELD = JOBS.replace("    id: int\n", "    id: int\n    priority: int = 0\n").replace(
     "Job(self.last)", "Job(self.last, priority=self.last % 3)"
 )

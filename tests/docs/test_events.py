@@ -3,15 +3,17 @@
 import asyncio
 import io
 from contextlib import redirect_stdout
+from typing import Any
 
 import pytest
 
 from raftlog import NOW, Compacted, Context, Position
 from raftlog.node.snapshots.retention import Retention
-from tests.docs.pages import run_blocks
+from tests.docs.pages import blocks
 from tests.support.cluster import SimulatedCluster, client_of, cluster_test
 
-PAGE = run_blocks("docs/events.md", 4)
+PAGE: dict[str, Any] = {"__name__": "docs_example"}
+exec("\n\n".join(blocks("events#events", "python")), PAGE)  # noqa: S102 - our own page
 Shop, Sold = PAGE["Shop"], PAGE["Sold"]
 
 
@@ -49,7 +51,9 @@ async def test_a_subscription_starts_now_and_ends_with_until(world: SimulatedClu
 
         listening = asyncio.get_running_loop().create_task(listen())
         await asyncio.sleep(1)
-        assert await PAGE["own_sale"](shopper) == Sold("milk", 2)
+        async with shopper.subscribe(Sold, start=NOW) as sales:
+            await shopper.call(Shop.sell, "milk", 2)
+            assert await anext(sales) == Sold("milk", 2)
         await asyncio.sleep(1)
         stop.set()
         assert await listening == [Sold("milk", 2)]

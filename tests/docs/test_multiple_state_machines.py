@@ -1,4 +1,4 @@
-"""Runs the examples of docs/multiple-state-machines.md on real nodes."""
+"""Runs the examples of "Several state machines" in docs/state-machines.md on real nodes."""
 
 import asyncio
 import json
@@ -25,7 +25,7 @@ def address(tmp_path_factory):
 
 
 def test_a_reader_gets_what_the_page_promises(tmp_path):
-    assert follow("docs/multiple-state-machines.md", tmp_path) == 2
+    assert follow("docs/state-machines.md", tmp_path, ["several-state-machines"]) == 2
 
 
 def test_a_machine_is_called_removed_and_added_again(address):

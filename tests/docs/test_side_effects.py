@@ -1,4 +1,4 @@
-"""Runs the example of docs/side-effects.md."""
+"""Runs the example of "Side effects" in docs/events.md."""
 
 import smtplib
 import socket
@@ -11,7 +11,32 @@ import pytest
 from raftlog import CheckFailed, Machine, command
 from raftlog.checks.determinism import check_machine
 from raftlog.machine.calls import encode_call
-from tests.docs.pages import python_blocks
+from tests.docs.pages import blocks
+
+SIMULATED = """
+import pytest
+
+import orders
+from orders import Orders
+
+
+@pytest.mark.simulate(machine=Orders, seeds=5)
+async def test_in_simulation(cluster, monkeypatch):
+    sent = {}
+
+    async def send_mail(to, key):
+        sent[key] = to
+
+    monkeypatch.setattr(orders, "send_mail", send_mail)
+    client = cluster.client()
+    await client.call(Orders.order, "ada@example.org")
+    cluster.crash("leader")
+    await client.call(Orders.order, "bob@example.org")
+    await cluster.check()
+    assert list(sent.values()) == ["ada@example.org", "bob@example.org"]
+    assert await client.call(Orders.mail_count) == 2
+"""
+"""The page's test as a simulation, in which `monkeypatch` alone replaces the outside call."""
 
 
 class Hasty(Machine):
@@ -36,8 +61,9 @@ def test_a_command_that_sends_mail_fails_the_check_before_it_connects() -> None:
 @pytest.mark.real
 @pytest.mark.slow
 def test_the_example_passes_its_own_tests(tmp_path: Path) -> None:
-    for source in python_blocks("docs/side-effects.md"):
+    for source in blocks("events#side-effects", "python"):
         (tmp_path / source.split()[1]).write_text(source)
+    (tmp_path / "test_simulated.py").write_text(SIMULATED)
     command = [sys.executable, "-m", "pytest", "-q", "--simulate-seeds=1", "--basetemp", tmp_path / "temp"]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=240, check=False)
     assert "2 passed" in result.stdout, result.stdout + result.stderr

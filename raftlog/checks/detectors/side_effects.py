@@ -57,7 +57,7 @@ _EVENT_LOOP_ADVICE = (
 )
 _IO_ADVICE = (
     "every node does that by itself, and again when it replays its log: let clients send what a command needs to know, "
-    "and do what follows from it in a handler of events (`raftlog docs side-effects`)"
+    "and do what follows from it in a handler of events (`raftlog docs events#side-effects`)"
 )
 
 _CLOCKS = frozenset(

@@ -104,7 +104,9 @@ def _load_project(ctx: click.Context, parameter: click.Parameter, given: Path | 
 @click.option(
     "--reload",
     is_flag=True,
-    help="Deploy your files whenever you save one. The data is kept. Not with --faults.",
+    help="Deploy your files whenever you save one. The data is kept. Only Python files are watched, in the working "
+    "directory, in its packages and beside your code. A class that moves to another module is followed. Roughly "
+    "doubles the memory of an empty cluster. Not with --faults.",
 )
 @click.option("--fresh", is_flag=True, help="Delete the data of the cluster in --dir, and start empty.")
 @layout_options
@@ -156,6 +158,7 @@ def command(
     the nodes with --dir, through the file cluster.json.
 
     In a project, [tool.raftlog] in pyproject.toml has the defaults of these flags, and no command needs --dir.
+    With a src layout, install your package or set PYTHONPATH=src.
 
     With --json, the nodes are printed as one document as soon as they are serving.
     """

@@ -25,7 +25,11 @@ from raftlog.util.text import printable
 
 @click.group("handlers")
 def command() -> None:
-    """Show how far the handlers of events are behind, and unblock them (`raftlog docs side-effects`)."""
+    """Show how far the handlers of events are behind, and unblock them.
+
+    With an access list, skip, remove and resume need the write role for the whole cluster. See
+    `raftlog docs events#side-effects`.
+    """
 
 
 @command.command("list")

@@ -43,6 +43,14 @@ _COLUMNS = ("machine", "group", "class", "leader", "runs on")
 def command() -> None:
     """List, add, split and remove the state machines of a running cluster. Each has its own log and leader.
 
+    A cluster can have 256 state machines; with hundreds, busy nodes can take minutes to elect all leaders. Leaders
+    are spread over the voters with the highest priority. Limits such as --event-bytes apply to each state machine.
+    Leaving out a --machine flag of `raftlog serve` removes nothing, and an old flag brings nothing back.
+
+    HTTP, unary gRPC and `raftlog call` route a request without a state machine's name by its method, event type or
+    path. The first state machine wins if it has that name, except that the newer names of a ready-made state machine,
+    such as `increment`, yield to your own classes.
+
     Name the nodes with --node, --dir or RAFTLOG_NODES. One reachable node is enough.
     """
 
@@ -106,6 +114,10 @@ def add(invocation: Invocation, machine: str, shards: int | None, replicas: int 
 
     Every node must be able to import the class, and must have the same code. The command waits until the state
     machine has a leader, and needs the admin role. Repeating the command changes nothing.
+
+    A node that later cannot import the class still runs the other state machines, and retries every five seconds. No
+    node needs a new flag. If the class moves, start each node with --machine NAME=module:Class after its first
+    --machine.
 
     NAME defaults to the class name in lowercase. A name is a lowercase letter followed by up to 63 lowercase letters,
     digits, underscores and hyphens.

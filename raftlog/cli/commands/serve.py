@@ -268,7 +268,8 @@ def _load_config(ctx: click.Context, _: click.Parameter, path: Path | None) -> N
     metavar="NAMES",
     default="",
     help="Modules, libraries and data files that differ between hosts on purpose, separated by commas. No result may "
-    "depend on them, and their changes are no deployment.",
+    "depend on them, and their changes are no deployment. Those that differed before the cluster's first command need "
+    "no flag.",
 )
 @retention_options
 @click.option(

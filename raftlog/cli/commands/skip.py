@@ -45,7 +45,8 @@ def command(invocation: Invocation, directory: Path, place: str, undo: bool, mac
     and start the nodes again. The skipped command has no effect, and its caller is told that it was skipped. The
     log itself is not changed. For a placed state machine or a shard, only the nodes that store it must be stopped.
 
-    A node that skips different commands than the other nodes diverges from them and is fenced.
+    A node that skips different commands than the other nodes diverges from them and is fenced. So run the command
+    also on any node that joins later and replays that entry.
     """
     rows, is_placed = asyncio.run(_skip(directory, place, machine, undo=undo))
     shown = [

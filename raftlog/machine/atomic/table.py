@@ -39,6 +39,34 @@ class Table(Generic[K, V], MutableMapping[K, V]):
     - You may change a table during a loop, which visits the keys that existed at its start and still exist.
     - `copy()` and `|` return a dict in memory, for a table of up to 64 MiB.
     - A key may have 4 KiB, a row 16 MiB, and the changes of a command 64 MiB (`TableLimitExceeded`).
+    - A table must be an attribute of its own, not a part of a value, an argument or a result: return a `copy()`.
+    - Assigning a mapping to the attribute replaces all rows, and using the replaced table raises `TypeError`.
+    - `Table[int, Order]()` creates a table without a state machine, for tests.
+
+    Rules for keys:
+
+    - Keys sort as in Python, enums by value, and tuples part by part. `reversed` works on a table and on its views.
+    - Storing a key of the wrong type, or NaN, raises `TypeError`. A lookup finds no such key.
+    - Equal numbers are one key, which comes back in its shortest form: `Decimal("19.90")` as `Decimal("19.9")`.
+    - Naive `datetime` keys sort first, and the others come back in UTC. A range cannot compare both kinds.
+
+    Rules for values, which also hold for the other attributes of an atomic class:
+
+    - Aliases end with the call: after `self.orders[2] = self.orders[1]`, the next call finds two copies.
+    - The next call finds the annotated type. A tuple under `list[int]` becomes a list, and a `Counter` or
+      `defaultdict` in a row becomes a `dict`.
+    - A value that does not fit, such as a subclass of the annotated class, fails the command with a `TypeError`.
+    - `__post_init__` runs whenever a value is decoded, so it must leave a finished object unchanged. pydantic's
+      validators and `model_post_init` do not run again.
+    - Only fields are stored, including a model's private attributes and extras. A cache, or an attribute that
+      `__post_init__` sets, lasts until the call ends. Setting any other attribute fails the command.
+
+    A long loop frees the unchanged rows that your code no longer refers to, whereas `list(table.values())` holds them
+    all. A call keeps up to 64 MiB of changes that are not stored, such as a query's. Beyond that, fetching such a row
+    again raises `TypeError`.
+
+    Every read verifies a checksum, and a node verifies all files in the background, about once an hour. A damaged
+    file never becomes a command's result, even if your code catches the exception: the node rebuilds its state.
 
     Example:
         class Shop(Machine):
@@ -175,7 +203,8 @@ class Table(Generic[K, V], MutableMapping[K, V]):
         """Iterate over the pairs of key and value with `start <= key < stop`, reading them only as you go.
 
         `prefix` keeps the keys that begin with a string, with bytes, or with the first parts of a tuple. `start` and
-        `stop` may be such parts too. `reverse` yields the same rows, from the greatest key down.
+        `stop` may be such parts too. Parts must match completely: `("an",)` does not find `("ann", 1)`. `reverse`
+        yields the same rows, from the greatest key down.
 
         Example:
             newest = list(islice(self.messages.range(prefix=(room,), reverse=True), 20))

@@ -14,7 +14,19 @@ _reported: WeakKeyDictionary[type, set[str]] = WeakKeyDictionary()
 class ConverterWarning(RuntimeWarning):
     """A parameter, or a field of a plain class, has a validator that may change its value.
 
-    Such a value does not show whether it has been converted (`raftlog docs types`).
+    Such a value does not show whether it has been converted (`raftlog docs types`). Put the converter into a pydantic
+    model or pydantic dataclass, which converts once, when it is built. That changes how the call is encoded, so add a
+    new method for it in a running cluster. If your callers always convert, filter this warning instead.
+
+    - JSON from HTTP, `raftlog call` or the console is converted on the node that receives it.
+    - `BlockingClient`, `encode_call`, `delivery.call` and the client's other methods convert bare arguments and
+      dicts. `Shop.pay.without_conversion()` in place of `Shop.pay` passes on a converted value.
+    - `await client.call` and `FrontEndNode.call` convert nothing. Nor are the fields of an object that you have built
+      converted, or defaults, a timer's arguments, results, errors, events and state.
+
+    The client and the node then check a copy of the arguments, with the limits and validators that no converter
+    follows. So put a limit after the converter to enforce it on every object. A validator counts as a mere check only
+    if it ends with `return value`.
 
     Example:
         # FastAPI builds every `Payment`, so the converter has run.

@@ -1,7 +1,6 @@
-"""Runs the examples of docs/mistakes.md and docs/simulate.md.
+"""Runs the common mistakes of docs/state-machines.md and the examples of docs/simulate.md.
 
-Each bug must be reported as the page says, and each fixed class must pass. more_mistakes.md has examples of the
-mistakes that docs/mistakes.md only lists.
+Each bug must be reported as the page says, and each fixed class must pass. more_mistakes.md has further mistakes.
 """
 
 import ast
@@ -10,16 +9,18 @@ from pathlib import Path
 
 import pytest
 
+from raftlog.cli.commands.docs import Page
 from tests.jepsen_like.user.pytest_subprocess import run_pytest
 from tests.support import ROOT
 
 DOCS = ROOT / "docs"
 BLOCK = re.compile(r"^```(python|text)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+MISTAKES = "state-machines.md#common-mistakes"
 BUGS = {
-    "mistakes.md": "bank board inbox payouts primes ranking seats tags tasks tickets upgrade visits wallet",
+    MISTAKES: "bank board inbox payouts primes ranking seats tags tasks tickets upgrade visits wallet",
     "simulate.md": "cell stock",
 }
-MORE_EXAMPLES = {"mistakes.md": [Path(__file__).with_name("more_mistakes.md")]}
+MORE_EXAMPLES = {MISTAKES: [Path(__file__).with_name("more_mistakes.md")]}
 
 
 def blocks(page: str) -> tuple[dict[str, str], dict[str, str], dict[str, str]]:
@@ -28,8 +29,9 @@ def blocks(page: str) -> tuple[dict[str, str], dict[str, str], dict[str, str]]:
     messages: dict[str, str] = {}
     corrected: dict[str, str] = {}
     last = ""
-    sources = [DOCS / page, *MORE_EXAMPLES.get(page, ())]
-    for kind, text in BLOCK.findall("".join(source.read_text(encoding="utf-8") for source in sources)):
+    name, _, anchor = page.partition("#")
+    more = "".join(source.read_text(encoding="utf-8") for source in MORE_EXAMPLES.get(page, ()))
+    for kind, text in BLOCK.findall(Page(DOCS / name, name).read(anchor) + more):
         head = text.partition("\n")[0]
         if kind == "text":
             messages[last] = text
@@ -86,7 +88,7 @@ def test_every_bug_of_the_page_is_reported_as_it_says(page: str, tmp_path: Path)
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "page, more", [pytest.param("mistakes.md", 0, marks=pytest.mark.accept), ("simulate.md", 2)]
+    "page, more", [pytest.param(MISTAKES, 0, marks=pytest.mark.accept), ("simulate.md", 2)]
 )
 @pytest.mark.parametrize("seeds", [1, pytest.param(2, marks=pytest.mark.accept)])
 def test_the_corrected_machines_and_the_other_examples_pass(page, more, seeds, tmp_path) -> None:

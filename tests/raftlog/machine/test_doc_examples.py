@@ -2,6 +2,7 @@
 
 import importlib
 import pathlib
+import re
 import sys
 
 import pytest
@@ -13,13 +14,14 @@ from tests.docs.pages import python_blocks
 @pytest.mark.medium
 @pytest.mark.parametrize(
     "page, blocks_there, tests_there",
-    [("state-machines", 8, 3), ("sql", 5, 4), ("tables", 6, 5), ("timers", 2, 2)],
+    [("state-machines", 4, 3), ("sql", 5, 4), ("tables", 4, 4), ("events", 5, 2), ("types", 2, 0)],
 )
 def test_every_block_runs(
     page: str, blocks_there: int, tests_there: int, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(MAX_SEEDS_VARIABLE, "1")
-    blocks = python_blocks(f"docs/{page}.md")
+    # A block that begins with a file's name is a program of its own, which another test runs.
+    blocks = [each for each in python_blocks(f"docs/{page}.md") if not re.match(r"# (in )?\w+\.py\n", each)]
     assert len(blocks) == blocks_there
     # A file, because the test kit's fresh processes import the classes by their module's name.
     (tmp_path / f"docs_{page}.py").write_text("\n\n".join(blocks), encoding="utf-8")
