@@ -29,7 +29,7 @@ The public API, by task:
 - Define exceptions that can be pickled: `Portable`.
 - Run a state machine's background work in another process: `Worker`, `ParentProcess`.
 - Write a protocol front end: `OwnNode`, or for HTTP `FrontEndNode`, `FrontEndRoute` and `HttpRefused`
-  (`raftlog docs front-ends`).
+  (`raftlog docs http#front-ends`).
 - Add a page to the console: `ConsolePage` (`raftlog docs console`).
 - Add a subcommand to the command line: `Invocation` (`raftlog docs cli`).
 """

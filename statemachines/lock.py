@@ -167,6 +167,10 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
     lock. Locks acquired with `bound` are free as soon as the client's session ends. Ending a session takes the same
     short time however many locks are bound to it.
 
+    Any client that may write to the state machine can release any lock. Restoring a backup frees the locks acquired
+    since that backup, and removing the state machine and adding it again frees all locks. Holders notice at their
+    next renewal, and tokens keep increasing in both cases.
+
     Leases are measured in `Context.monotonic`, which excludes time without a leader and clock differences between
     leaders. So no lease expires early, but each leader change may extend a lease by the time since the last entry.
 
@@ -177,7 +181,7 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
     - Stored leases end in `Context.monotonic`; leases in results end in log time.
 
     Example:
-        lease = await client.call(Locks.acquire, "reports", "worker-1", 10_000)
+        lease = await client.call(Locks.acquire, "reports", "worker-1", timedelta(seconds=10))
         await client.call(Locks.use, "reports", lease.token, b"done")
         await client.call(Locks.release, "reports", lease.token)
     """
@@ -232,6 +236,7 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
 
         With `bound`, the lock or the place in the queue is released when the client's session ends, which happens
         when the client closes or is silent for its `session_ttl`. The lease can then be long and needs no renewal.
+        The holder learns of the loss only when its next command raises `SessionLost`. `held` does not use `bound`.
         """
         if bound and not context.session:
             raise NoSession

@@ -83,6 +83,8 @@ class Queue(Machine):
     time without a leader does not count.
 
     A `ttl` or `delay` is a `timedelta` in Python, and text such as "60s" elsewhere; a bare number counts milliseconds.
+    A claim lasts at most a day, and a delay at most a year. With 1,000,000 items, `enqueue` raises `Full`. For several
+    queues, run several state machines.
 
     A delayed item is stored as a claim whose id is the negated item number. When the delay ends, the item takes its
     position by number, ahead of items that were added later.
@@ -98,7 +100,7 @@ class Queue(Machine):
 
     Example:
         await client.call(Queue.enqueue, b"job")
-        if claim := await client.call(Queue.claim, 30_000):
+        if claim := await client.call(Queue.claim, timedelta(seconds=30)):
             process(claim.value)
             await client.call(Queue.done, claim.claim)
     """

@@ -173,6 +173,10 @@ class BlockingClient(BlockingCalls):
     A forked child process may keep using the client. Its first call opens new connections and a new session. The
     child cannot use the parent's pipelines and subscriptions, and closing them there does not affect the parent.
 
+    Under gevent and eventlet, other greenlets run while a call waits. gRPC itself cannot run there, or in a process
+    that was forked while gRPC was active. The client then starts a helper process for its connections, so give the
+    first call a deadline of more than a second.
+
     The client also works inside a running event loop, such as a notebook's, but each call blocks that loop.
 
     Example:

@@ -74,6 +74,18 @@ class Client(Calls):
     Calls made in the same pass of the event loop share a frame; there is no batching delay. `ClientLimits` bounds
     the calls in flight, and further calls wait in the client until their deadline.
 
+    A client stays with the first cluster that responds, so create a new client after a restore from a backup. Create
+    it in each spawned process too, because it cannot be passed to one. Under trio, call a `BlockingClient` through
+    `trio.to_thread.run_sync`.
+
+    Deadlines and retries use real time, also under time-machine and freezegun. If freezegun is imported, opening a
+    client keeps its loop's clock running, as `real_asyncio=True` does. The nodes' time is not frozen. freezegun's
+    `datetime.now()` returns a subclass of `datetime`, which is rejected as an argument.
+
+    With an OpenTelemetry tracer provider, each call is a client span, named like `Shop.sell`, that includes all
+    retries. Its attribute `raftlog.result` is `ok`, `error` for a declared error, or a failure such as `unknown`.
+    Arguments and results are never recorded, and nodes add no spans.
+
     Importing raftlog sets the environment variable `GRPC_ENABLE_FORK_SUPPORT` to `false` unless it is already set,
     because gRPC's fork support would let a forked child read from its parent's connections.
 
@@ -108,9 +120,10 @@ class Client(Calls):
                 a local cluster also works, and is read when the client is entered. With None, the client finds its
                 cluster each time it is entered: in `RAFTLOG_NODES`, or else in `[tool.raftlog]` of the nearest
                 `pyproject.toml`. Under pytest it finds only the cluster of the fixture `raft_cluster`, or the
-                `RAFTLOG_NODES` that a test or fixture has set.
+                `RAFTLOG_NODES` that a test or fixture has set. A test's subprocesses find theirs in
+                `RAFTLOG_TEST_CLUSTER`.
             tls: the CA to trust, and the certificate or token to present. New connections pick up changed files.
-                With None, a cluster that requires TLS is reached with `TlsFiles.from_environment()`.
+                With None, the client tries plaintext, and if that fails `TlsFiles.from_environment()`.
             dialer: a replacement for the default gRPC dialer. It has its own TLS settings, and the caller closes it.
             random: the source of randomness for jitter and for the choice of the first node.
             deadline: the timeout of each call, as a `timedelta`. A bare number counts seconds, as in `session_ttl`.

@@ -17,7 +17,8 @@ class Health:
     """The result of `Client.health`, which is true if every state machine has served a linearizable read.
 
     Such a read needs a leader, a quorum and an up-to-date state. Disks, lag and backups are not checked: `raftlog
-    status` and the metrics cover those.
+    status` and the metrics cover those. `problems` says what has failed, and `silent_nodes` lists the members that
+    do not respond.
     """
 
     problems: tuple[str, ...] = ()

@@ -155,7 +155,7 @@ class Calls:
                 class has no such method, or cannot represent an argument, such as a field that is not deployed yet.
             CallUnknown: the command may have taken effect, or may still do so. Queries never raise this error.
             TypeError: arguments are missing, surplus or cannot be encoded. Nothing was sent.
-            ValueError: the result does not match the method's annotation.
+            ValueError: your class cannot decode the result or the declared error. Unknown fields are ignored.
 
         On `CallFailed` and `CallUnknown`, `refusal` holds the reason, and `timed_out` says whether the deadline
         passed. These errors can be pickled. If your own exceptions define `__init__` and must cross processes too,

@@ -77,6 +77,10 @@ class BadCommand(CallFailed):
     """The call had no effect: the state machine has no such method, or the arguments do not match it.
 
     If `refusal.retry_after` is set, the caller's class is not deployed, and the same call may succeed once it is.
+
+    No call is applied without a part that you sent, with two exceptions: a field or parameter that the nodes do not
+    know is dropped if it has your class's default, or if a deployment has removed it. After you go back to earlier
+    code, a removed field counts as new. Where the defaults of the two classes differ, your default applies.
     """
 
 

@@ -54,7 +54,9 @@ class Server:
     With an empty data directory, the server reports its status and rejects client requests until it is a member:
     `raftlog init` makes it part of a new cluster, or a running cluster adds it (`ServeOptions.join`, `raftlog
     member add`); `ServeOptions.cluster` does either, as needed. The node then starts in the same process. With
-    `ServeOptions.single_node`, the node forms a cluster by itself.
+    `ServeOptions.single_node`, the node forms a cluster by itself; unset that once you have added members, or the node
+    would start a second, empty cluster after losing its directory. `ServeOptions.initial` only forms a new cluster,
+    once all its nodes are up. A node that already belongs to a cluster ignores these options.
 
     Entering the block locks the data directory, binds the ports and recovers the log. This can raise `CannotServe`,
     `StorageRefused`, `LogDamaged`, `DiskError`, `BadTlsFiles` or `BadAccessList`. Leaving the block rejects new
@@ -71,7 +73,7 @@ class Server:
     - The server raises `threading.stack_size`, because SQLite can recurse deeply. This uses address space, not memory.
     - Once an hour, the node forks to compute a digest of its state. The node captures the state on the event loop
       instead if a command or query is running, or if NumPy is loaded, because OpenBLAS deadlocks when a process
-      forks during a computation. See `owns_process`.
+      forks during a computation. See `owns_process`. Your `os.register_at_fork` handlers run at each fork.
 
     One program can run several servers, each with its own directory and port. To run one process per node, use
     `raftlog.admin.local_cluster.LocalCluster`.

@@ -49,8 +49,9 @@ def held(
 
     The context manager waits in the lock's queue, renews the lease in the background, and releases the lock on
     exit. Use `async with` for a `Client` and `with` for a `BlockingClient`. The lock is not reentrant: a task or
-    thread that already holds the lock gets `LockBusy` after the timeout, or at once if there is none. A paused process
-    learns too late that it has lost the lock; the only protection is a resource that checks `lock.token`.
+    thread that already holds the lock gets `LockBusy` after the timeout, or at once if there is none. If it waits for
+    another task that asks for the lock, both wait forever. A paused process learns too late that it has lost the
+    lock; the only protection is a resource that checks `lock.token`.
 
     Up to 1,000 clients wait in order of arrival, and further clients retry once per `ttl`. A waiter keeps waiting
     through a cluster outage, and leaves the queue if it is cancelled. A waiter that was killed delays the next

@@ -38,6 +38,13 @@ or `raftlog lock` or its guard process is killed with SIGKILL, all processes are
 together, only the first process of COMMAND is killed. Outside Linux, `raftlog lock` waits for processes that keep
 an inherited pipe open or that it sees in `ps` once a second, and can kill only those that it has seen.
 
+The lease: renewals begin after 20% of --ttl. If none succeeds, a guard process sends SIGTERM after 70% and SIGKILL
+after 90%, even if `raftlog lock` is suspended. It cannot kill another user's processes (sudo), or those that a service
+starts for you (docker run).
+
+Leftover processes: two seconds after COMMAND has exited, `raftlog lock` names the processes that it still waits for,
+and so does --show on every host. They are published as the value of a second lock, raftlog/leftovers/TOKEN.
+
 \b
 Differences from flock:
 - COMMAND must follow `--`, and --timeout is not the same as -w.
@@ -160,9 +167,13 @@ def lock(
     started has exited. If the lease cannot be renewed, these processes are terminated before the lease expires, and
     the exit code is 75.
 
+    For a service under systemd, set Restart=always, and KillMode=mixed so that COMMAND gets SIGTERM only once. For a
+    cron job, choose an --at-least that is longer than the difference between the hosts' start times, and shorter than
+    the job's period. A run that fails is not retried on another host.
+
     \b
     A service:   raftlog lock scheduler -- python scheduler.py
-    A cron job:  raftlog lock reports -n -E 0 --at-least 50 -- python reports.py
+    A cron job:  raftlog lock reports -n -E 0 --at-least 50s -- python reports.py
     """
     if script is not None:
         if command:

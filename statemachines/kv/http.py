@@ -147,7 +147,11 @@ async def get_key(node: FrontEndNode, request: web.Request) -> web.Response:
 
 
 async def put_key(node: FrontEndNode, request: web.Request) -> web.Response:
-    """Write the body as a key's value. Without `ttl` or `lease`, the key is permanent."""
+    """Write the body as a key's value. Without `ttl` or `lease`, the key is permanent.
+
+    The body is stored byte for byte, and must have no Content-Encoding. With openapi-fetch, add
+    `bodySerializer: (body) => body`, or that library stores your text in JSON quotes.
+    """
     key, precondition = _key(request), Precondition.of(request)
     ttl, lease = _ttl(request), _integer(request, "lease", 2**63 - 1)
     if ttl is not None and lease is not None:
@@ -471,9 +475,13 @@ def _events(**kinds: type) -> dict[int, Any]:
 _LAST_EVENT = _parameter("Last-Event-ID", "The last id received, to resume at any node.", "header")
 _KEY_PATH = r"/kv/{key:[\s\S]*}"
 _TAGS = r'^(\*|(W/)?"[0-9]+"(, ?(W/)?"[0-9]+")*)$'
+_KEY_ENCODING = (
+    "The key, percent-encoded as UTF-8. Slashes may stay, except around the segments `.` and `..`, "
+    "which HTTP clients remove."
+)
 _KEY_PARAMETERS = (
     {
-        **_parameter("key", "The key, percent-encoded. Slashes may stay.", "path", minLength=1),
+        **_parameter("key", _KEY_ENCODING, "path", minLength=1),
         "required": True,
     },
     _parameter(
@@ -491,7 +499,7 @@ _AFTER = _parameter("after", "The `after` of the previous page.")
 _LIMIT = _parameter(
     "limit", "The max size of the page; by default 1000.", type="integer", minimum=1, maximum=10_000
 )
-_MOMENT = "A version of the store, or a time such as `2026-05-01T14:04Z` or `10min ago`."
+_MOMENT = "A version of the store, or a time such as `2026-05-01T14:04Z` or `10min ago`; by default in the node's zone."
 _AT = _parameter("at", f"Read the past. {_MOMENT}")
 _HISTORY_PATH = _KEY_PATH.replace("/kv/", "/kv-history/")
 _RAW = {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}

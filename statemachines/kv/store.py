@@ -128,6 +128,10 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     Transactions and the other commands for many keys do not call `put` or `delete`. If a subclass overrides a method
     that writes or deletes, they raise `Unsupported` instead of bypassing it, unless the subclass sets `allow_bypass`.
+    To validate every write, override `put`, `put_with_ttl`, `compare_and_set` and `set_if_version`, which do not call
+    each other, and which the HTTP routes use too. If your own command raises after a write, that write remains with
+    its TTL, history and event; to write all or nothing, call `txn`. A subclass has a history if it writes through the
+    inherited methods and inherits the snapshot methods.
 
     Invariants:
     - `_keys` contains exactly the keys of `_items`.
@@ -319,6 +323,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         """Run the operations of `then` if all conditions hold, and else those of `otherwise`, all or nothing.
 
         The operations run in order, and each sees the writes before it. Each write gets a version of its own.
+        Unlike in etcd, a missing key satisfies `!=` with any bytes, and a transaction may write a key twice.
 
         Example:
             result = await client.call(
@@ -434,7 +439,11 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     @query(shard_by="key")
     def get_entry(self, key: str) -> Entry | None:
-        """Return a key with its value, version, remaining TTL and lease, or None if the key is absent."""
+        """Return a key with its value, version, remaining TTL and lease, or None if the key is absent.
+
+        The remaining TTL counts milliseconds from the last log entry, so on an idle cluster it falls in steps of one
+        second to one minute. `expires_at` counts microseconds since 1970.
+        """
         return self.__entry(key, keys_only=False) if key in self._items else None
 
     @query(shard_by="key")
@@ -527,6 +536,13 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     def keep_history(self, context: Context, limits: HistoryLimits | None) -> None:
         """Keep past versions from now on, or change their limits. None drops all past versions and keeps no more.
 
+        A change counts its key, the replaced value and 300 bytes, but not towards the quota. A deletion that exceeds a
+        limit cannot be undone. Up to a thousandth more changes (100 at most) are dropped than a limit requires. Setting
+        the limits needs the role `write` for the whole store; the roles for a key also cover its past.
+
+        Snapshots and backups include the history. After a restore, the lost versions raise `NotKept`, and so do the
+        times between the backup's last change and the restore. The age limit then waits for `raftlog timers resume`.
+
         Example:
             await client.call(KeyValue.keep_history, HistoryLimits(versions=100_000))
         """
@@ -547,7 +563,10 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     @query(errors=_PAST_ERRORS, shard_by="key")
     def get_as_of(self, key: str, at: Moment) -> Versioned | None:
-        """Return what `get` returned at a version of the store, or at a time."""
+        """Return what `get` returned at a version of the store, or at a time.
+
+        Each write of a transaction has its own version, so a version can lie within a transaction. A time never does.
+        """
         past = self.__past()
         return past.get(key, past.resolve(at))
 
@@ -619,7 +638,8 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     def roll_back_keys(self, context: Context, prefix: str, to: Moment) -> RolledBack:
         """Give the keys with a prefix the values that they had at a version or a time, all or nothing.
 
-        The rollback consists of new writes and deletions. It skips temporary keys, which would outlive their owners.
+        The rollback consists of new writes and deletions. It skips temporary keys, which would outlive their owners:
+        those that have a TTL, lease or session, or had one when their old value ended. It also skips erased values.
         """
         past = self.__past()
         differences = past.all_differences(prefix, past.resolve(to))
@@ -660,6 +680,10 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         """Erase a key's earlier values from the history and the events, and return how many the history had.
 
         To erase the current value too, delete the key first.
+
+        Past listings then lack the key, `diff_keys` marks it, and the console stops showing the arguments of the
+        store's commands. The key's name stays until its changes expire, and the store keeps a hash of it, which
+        counts 120 bytes. An erasure also works without a history, for subscriptions from an old position.
         """
         _require_level(context, _HISTORY_LEVEL)
         current = self._items.get(key)
@@ -678,7 +702,12 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     @command(errors=(Unsupported,))
     def set_store_quota(self, context: Context, size: Size | None) -> None:
-        """Limit the store or shard to `size` bytes as `store_usage` counts them. None removes the limit."""
+        """Limit the store or shard to `size` bytes as `store_usage` counts them. None removes the limit.
+
+        The size estimates the memory: keys and values, 200 bytes for each key, and 800 for each TTL or lease. This
+        command needs the role `write` for the whole store. A subclass has no quota by default: before you set one,
+        declare `QuotaExceeded` in its commands that write.
+        """
         _require_level(context, _HISTORY_LEVEL)
         if type(self) is not KeyValue:  # a subclass may have changed `_items` directly
             self.__count_bytes()

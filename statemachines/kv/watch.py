@@ -225,6 +225,8 @@ async def watch_since(client: Client, prefix: str, since: int | datetime | Chang
     """Yield every change after a version, a time or an earlier change, with its time and previous value.
 
     The store must keep past versions. In a sharded store, pass a prefix with a `{tag}` or a client of one shard.
+    To resume, pass the last change rather than its version, because the keys of a large deletion share one version.
+    With a `BlockingClient`, write `client.follow(lambda client: watch_since(client, prefix, version))`.
 
     Raises:
         NoHistory, NotKept: the changes are not kept, so list the keys again.

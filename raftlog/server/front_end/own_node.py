@@ -92,6 +92,10 @@ class OwnNode:
     end's client can decide whether to retry. A call made while serving a connection needs the role of that
     connection's client.
 
+    An exception in the front end's `serve` closes only its connection, and `run` is started again after an exception.
+    Both count as internal errors, except that `serve` may raise `ConnectionError`, `TimeoutError` or `CallError` to
+    end a connection.
+
     For a placed state machine, the front end runs on every node. Unless `is_local`, calls are forwarded, queries are
     linearizable, and `leader`, `members` and the like are as of the last `catch_up`, `wait_for_change` or `events`.
     While the front end has connections, the node also updates them twice a second. The same holds for an attached

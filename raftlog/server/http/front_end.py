@@ -72,6 +72,8 @@ _FIRST_TYPED_ROUTES: Release = (0, 3)
 class FrontEndNode:
     """The view of the local node that an HTTP front end's handler receives.
 
+    Prefer `call`, which checks the caller's roles, to the attribute `client`, which does not.
+
     Example:
         async def increment(node: FrontEndNode, request: web.Request) -> web.Response:
             return web.Response(text=str(await node.call(Counter.add, 1)))
@@ -177,6 +179,9 @@ class FrontEndRoute:
 
     A role for a part of the state machine is enough to reach the handler, which must therefore use the state machine
     only through `FrontEndNode.call` and `FrontEndNode.stream`. Unknown URL parameters are rejected.
+
+    Let `Machine.http_front_end` name a list of these routes, as `KeyValue` does. A subclass with its own front end
+    keeps them, unless it sets `http_front_end = ""`.
 
     Example:
         ROUTES = [FrontEndRoute("POST", "/increment", "write", increment, name="increment")]

@@ -22,13 +22,14 @@ from raftlog.server.http.routing import ERROR_TYPES, PREFIX
 from raftlog.server.http.watches import WATCH
 
 _STATUSES = {
-    400: "The request is invalid. The field `path` names the offending argument, if there is one.",
+    400: "The request is invalid. The field `path` names the offending argument, if there is one. If the body is "
+    "incomplete, or stalls for over 75 seconds, no part of it runs.",
     401: "Present a token or a certificate.",
     403: "The caller lacks the role.",
     404: "There is no such state machine, method or key.",
     413: "The request is too large.",
     421: "The node does not know the host name.",
-    500: "The state machine or the node failed.",
+    500: "The state machine or the node failed. `applied` is `no` if the command was rolled back.",
     503: "The request had no effect, and is safe to retry.",
 }
 _COMMAND_STATUSES = {
@@ -37,6 +38,10 @@ _COMMAND_STATUSES = {
     504: "The command may have been applied. Retry with the same idempotency key.",
 }
 _STRING = {"type": "string"}
+_FROM = (
+    "A position in the log, such as a response's Raftlog-Index plus one, or `now` to skip the history. "
+    "A position beyond the log's end gets a 400."
+)
 _TIMEOUT = {
     "name": "timeout",
     "in": "query",
@@ -55,7 +60,8 @@ _LEVEL = {
 _KEY = {
     "name": IDEMPOTENCY_KEY,
     "in": "header",
-    "description": "A unique text, such as a UUID. Requests with one key are applied once, and get one result.",
+    "description": "A unique text, such as a UUID. Requests with one key are applied once, and get one result. "
+    "A key belongs to your token or certificate, and is kept for 24 hours, or under load for at least two minutes.",
     "schema": {"type": "string", "minLength": 1, "maxLength": MAX_IDEMPOTENCY_KEY},
 }
 _INDEX = {
@@ -169,7 +175,7 @@ def _as_parameter(schema: Schema, kinds: tuple[type, ...]) -> Schema:
 def _events(machine: type[Machine], components: Components) -> Schema:
     events = {kind.__name__: class_form(kind).schema(components, is_input=False) for kind in machine.emits}
     parameters = [
-        ("from", "query", _STRING, "A position, or `now` to skip the history."),
+        ("from", "query", _STRING, _FROM),
         ("prefix", "query", _STRING, "Only the events whose keys start with this text."),
         (
             "kind",

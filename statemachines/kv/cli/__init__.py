@@ -126,7 +126,12 @@ def put(
     ttl: float | None,
     lease: int | None = None,
 ) -> None:
-    """Write VALUE under KEY. If VALUE is `-`, read it from piped input."""
+    """Write VALUE under KEY. If VALUE is `-`, read it from piped input.
+
+    `-` is a plain hyphen without a redirection, and in a `while read` loop over a file. In a loop over a pipe, it takes
+    the rest of the pipe, with a warning. In scripts, put `--` before KEY to store any VALUE as it is, and use
+    `--file -` to store the input.
+    """
     if (value is None) == (file is None):
         raise click.UsageError(
             "give the value either as an argument or with --file; write -- before one that looks like a flag"

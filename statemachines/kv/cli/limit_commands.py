@@ -39,6 +39,10 @@ def quota(raftlog: Invocation, size: int | None, remove: bool) -> None:
     """Print the store's size and quota, or set the quota of each shard to SIZE, such as 2GiB.
 
     At the quota, writes that enlarge the store are rejected. Give the nodes four times as much memory.
+    Reads, deletions and smaller values still work, and make room at once.
+
+    A new store has a quota of 16 GiB. As it grows, the nodes lower that default to a quarter of the smallest node's
+    memory, shared by all stores and shards on that node. They never raise a quota, or change one that you have set.
     """
     if size is not None and remove:
         raise click.UsageError("give SIZE or --remove, not both")

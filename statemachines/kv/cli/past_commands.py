@@ -100,6 +100,8 @@ def rollback(
 
     A rollback is atomic in each shard. Keys with a TTL, lease or session are skipped. Exit code 1: with --in-steps,
     other clients changed some keys first.
+
+    --in-steps leaves the keys that other clients change meanwhile. If it is interrupted, repeat it within an hour.
     """
     if (key is None) == (prefix is None):
         raise click.UsageError("give either KEY or --prefix")
@@ -148,7 +150,7 @@ def rollback(
 def erase(raftlog: Invocation, key: str) -> None:
     """Erase the earlier values of KEY. Its current value stays, unless you delete the key first.
 
-    No read or watch returns the values any more. For disks, see `raftlog docs kv-history#erase-a-keys-past`.
+    No read or watch returns the values any more. For disks, see `raftlog docs kv#erase-a-keys-past`.
     """
     with raftlog.connect(KeyValue) as client:
         count = client.call(KeyValue.erase_history, key)

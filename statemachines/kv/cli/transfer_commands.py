@@ -39,6 +39,9 @@ def export(raftlog: Invocation, prefix: str, output: str, format_: str) -> None:
     """Print the keys that start with PREFIX as JSON Lines, as they were at one instant, with their remaining TTLs.
 
     Other clients may write meanwhile. Each shard has its own instant. The keys pass through a file in TMPDIR.
+
+    To move to a store with any other number of shards, stop all writers, export, and import into the new store. Keys
+    get new versions, and watches must start over.
     """
     from tempfile import TemporaryFile
 
@@ -122,7 +125,8 @@ def import_(
 
     Keys get new versions, and TTLs count from the import. Revisions, history, leases, sessions, locks, and Consul's
     flags, namespaces and partitions are not carried over. A key that is not UTF-8, has more than 1,024 bytes, or
-    exceeds 1 MiB together with its value rejects the file.
+    exceeds 1 MiB together with its value rejects the file. Keys that had a lease or session are skipped with a
+    warning, unless you pass --lease-ttl.
     """
     import shutil
     from tempfile import TemporaryFile
