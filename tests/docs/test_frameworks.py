@@ -23,6 +23,38 @@ from tests.support.processes import TIMEOUT, run_program, succeed
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
+DJANGO_VIEWS = """
+from django.http import JsonResponse
+from django.urls import path
+from django.views.decorators.http import require_POST
+from raftlog import BlockingClient
+from shop import Shop
+
+client = BlockingClient()
+
+
+@require_POST
+def sell(request, item):
+    return JsonResponse({"takings": client.call(Shop.sell, item, int(request.GET["price"]))})
+
+
+urlpatterns = [path("sell/<item>", sell)]
+"""
+
+CELERY_TASKS = """
+from celery import Celery
+from raftlog import BlockingClient
+from shop import Shop
+
+app = Celery(broker="sqla+sqlite:///broker.db")  # needs SQLAlchemy; any broker works
+client = BlockingClient()
+
+
+@app.task
+def sell(item, price):
+    return client.call(Shop.sell, item, price)
+"""
+
 DJANGO_PROJECT = """
 from django.conf import settings
 from django.core.wsgi import get_wsgi_application
@@ -67,6 +99,8 @@ def folder(tmp_path_factory):
     for block in python_blocks("docs/frameworks.md"):
         (found / block.split()[1]).write_text(block, encoding="utf-8")
     (found / "pyproject.toml").write_text('[tool.raftlog]\nmachine = "shop:Shop"\ndir = "demo-shop"\n')
+    (found / "with_django.py").write_text(DJANGO_VIEWS, encoding="utf-8")
+    (found / "with_celery.py").write_text(CELERY_TASKS, encoding="utf-8")
     (found / "project.py").write_text(DJANGO_PROJECT, encoding="utf-8")
     return found
 

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/http.md."""
+"""Runs the commands of docs/http.md, and the wire protocol's request for grpcurl."""
 
 import shlex
 import shutil
@@ -26,15 +26,14 @@ def test_a_reader_gets_what_the_page_promises(tmp_path: Path) -> None:
         "handle-errors-and-retries",
         "read-and-write-keys",
         "receive-events",
-        "call-from-the-command-line",
-        "the-older-routes",
+        "call-without-the-http-port",
     ]
-    assert follow("docs/http.md", tmp_path, sections=sections) == 7
+    assert follow("docs/http.md", tmp_path, sections=sections) == 6
 
 
 async def test_the_request_for_grpcurl_is_applied_each_time_that_it_is_sent(tmp_path: Path) -> None:
     """Sends the page's JSON as grpcurl would, so that the test does not need grpcurl."""
-    lines = (ROOT / "docs" / "http.md").read_text(encoding="utf-8").splitlines()
+    lines = (ROOT / "docs/contributing/protocol.md").read_text(encoding="utf-8").splitlines()
     (line,) = (line for line in lines if line.startswith("grpcurl "))
     *_, body, _, method = shlex.split(line)
     request = json_format.Parse(body, pb.CallRequest()).SerializeToString()

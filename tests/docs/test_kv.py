@@ -1,4 +1,4 @@
-"""Follows the guides of the key-value store on a real cluster."""
+"""Follows the guide of the key-value store on a real cluster."""
 
 import pytest
 
@@ -7,6 +7,5 @@ from tests.docs.reader import follow
 
 @pytest.mark.real
 @pytest.mark.slow
-@pytest.mark.parametrize("page, outputs", [("kv", 10), ("kv-history", 6)])
-def test_the_guide_prints_the_documented_output(tmp_path, page, outputs):
-    assert follow(f"docs/{page}.md", tmp_path) == outputs
+def test_the_guide_prints_the_documented_output(tmp_path):
+    assert follow("docs/kv.md", tmp_path) == 10

@@ -4,16 +4,20 @@ import asyncio
 import sqlite3
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from statemachines.held import holder_of, watch_holder
 from statemachines.lock import Locks, Resource
-from tests.docs.pages import run_blocks
+from tests.docs.pages import python_blocks
 from tests.docs.reader import follow
 from tests.support.cluster import SimulatedCluster, client_of, cluster_test
 from tests.support.polling import until
 
-PAGE = run_blocks("docs/locks.md", 4)
+PAGE: dict[str, Any] = {}
+for source in python_blocks("docs/locks.md")[:-1]:  # the last block is the queue's program
+    exec(compile(source, "docs/locks.md", "exec"), PAGE)  # noqa: S102 - our own page
 
 
 @pytest.mark.real
@@ -38,11 +42,16 @@ async def test_a_leader_is_found_and_campaigns_again(world: SimulatedCluster) ->
         await PAGE["write_report"](client)
         assert await client.call(Locks.resource, "reports") == Resource(1, b"the report")
         seen: list[str | None] = []
-        follower = asyncio.create_task(PAGE["follow"](client, seen.append))
+
+        async def watch_leader() -> None:
+            async for leader in watch_holder(client, "scheduler"):
+                seen.append(leader and leader.value)  # noqa: PERF401 - the list is read meanwhile
+
+        follower = asyncio.create_task(watch_leader())
         await until(lambda: seen == [None])
 
         async def lead(token: int) -> None:
-            assert await PAGE["leader_address"](client) == "10.0.0.1:80"
+            assert (await holder_of(client, "scheduler")).value == "10.0.0.1:80"
             await until(lambda: seen[-1] is not None)
             if token == 2:
                 await client.call(Locks.release, "scheduler", token)

@@ -1,4 +1,4 @@
-"""A client that is written from docs/protocol.md and client.proto alone can use a cluster."""
+"""A client that is written from docs/contributing/protocol.md and client.proto alone can use a cluster."""
 
 from collections.abc import Iterator
 from itertools import count

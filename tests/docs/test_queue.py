@@ -1,4 +1,4 @@
-"""Follows docs/queue.md on a real cluster."""
+"""Follows the queue's section of docs/locks.md on a real cluster."""
 
 import pytest
 
@@ -8,4 +8,4 @@ from tests.docs.reader import follow
 @pytest.mark.real
 @pytest.mark.slow
 def test_the_guide_prints_the_documented_output(tmp_path):
-    assert follow("docs/queue.md", tmp_path) == 1
+    assert follow("docs/locks.md", tmp_path, ["queue"]) == 1

@@ -1,4 +1,4 @@
-"""Runs the requests of docs/rqlite.md, and the routes of docs/front-ends.md, whose node must survive their bugs."""
+"""Runs the requests of docs/rqlite.md, and the routes of docs/http.md, whose node must survive their bugs."""
 
 import shutil
 
@@ -31,7 +31,7 @@ def test_the_requests_get_the_documented_responses(tmp_path):
 @pytest.mark.medium
 @pytest.mark.real
 def test_the_example_front_end_answers_also_after_a_handler_raised(tmp_path):
-    example, _ = python_blocks("docs/front-ends.md")
+    example, _ = python_blocks("docs/http.md")
     # A counter.py in the working directory would be another one, such as README's.
     (tmp_path / "own_front_end.py").write_text(example.replace('"counter', '"own_front_end') + BROKEN)
     flags = ("--http", "127.0.0.1:0", "--machine", "own_front_end:Counter")

@@ -1,4 +1,4 @@
-"""Nodes inside a program: that of docs/embedding.md, and `single_node`."""
+"""Nodes inside a program: that of docs/frameworks.md, and `single_node`."""
 
 import subprocess
 import sys
@@ -12,7 +12,7 @@ from raftlog.admin.bootstrap import InitialCluster
 from raftlog.server import BadOptions, Server
 from statemachines.counter import Counter
 from statemachines.kv import KeyValue
-from tests.docs.pages import python_blocks
+from tests.docs.pages import blocks
 from tests.support import ROOT
 from tests.support.processes import TIMEOUT, raftlog
 from tests.support.servers import options
@@ -24,7 +24,7 @@ from tests.support.servers import options
 def test_the_documented_program_runs_and_waits_for_init_unless_it_is_single(
     tmp_path: Path, single: bool
 ) -> None:
-    (program,) = python_blocks("docs/embedding.md")
+    (program,) = blocks("frameworks#embed-a-node", "python")
     assert "127.0.0.1:7001" in program
     program = program.replace("127.0.0.1:7001", "127.0.0.1:0").replace("node=True", f"node={single}")
     (tmp_path / "embedded.py").write_text(program)
@@ -38,7 +38,7 @@ def test_the_documented_program_runs_and_waits_for_init_unless_it_is_single(
         )
         with running:
             try:
-                address = running.stdout.readline().split()[3]
+                address = running.stdout.readline().split()[-1]
                 if not single and answer == "3":
                     assert raftlog("init", address).code == 0
                 assert running.stdout.readline().strip() == answer
