@@ -1,4 +1,4 @@
-# An image that runs a node or any other `raftlog` command. Build it with `docker build -t raftlog .`; see docs/docker.md.
+# An image that runs a node or any other `raftlog` command: `docker build -t raftlog .`; see docs/deployment.md.
 # BASE can be any image with Python 3.11 or newer, `venv`, and Debian's `useradd`.
 ARG BASE=python:3.11-slim
 

@@ -1,4 +1,13 @@
-# Three nodes on this host: `docker compose up`, or `docker-compose up`. See docs/docker.md.
+# Three nodes on this host: `docker compose up`, or `docker-compose up`. See docs/deployment.md.
+#
+# docker-compose 1.29 has no `up --wait`: use `up --detach`, and then `raftlog status --wait 60s`.
+# Give commands all three published addresses, because your host cannot resolve the names that the nodes use.
+# Without raftlog on your host: `docker compose exec n1 raftlog kv get greeting --node n1:7001`.
+# `docker compose down --volumes` deletes the data.
+#
+# A recreated container rejoins with its volume, and a node that lost its volume replaces its former self. Ask
+# `raftlog may-stop` before you remove a volume. A node that keeps exiting with code 5 has a damaged log: stop the node,
+# and run `docker compose run --rm n3 log verify /data/node`.
 #
 # Environment variables:
 #   RAFTLOG_MACHINE               the state machine, as module:Class; the volumes remember it

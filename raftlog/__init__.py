@@ -30,7 +30,7 @@ The public API, by task:
 - Run a state machine's background work in another process: `Worker`, `ParentProcess`.
 - Write a protocol front end: `OwnNode`, or for HTTP `FrontEndNode`, `FrontEndRoute` and `HttpRefused`
   (`raftlog docs front-ends`).
-- Add a page to the console: `ConsolePage` (`raftlog docs console`).
+- Add a page to the console: `ConsolePage` (`raftlog docs cli#console`).
 - Add a subcommand to the command line: `Invocation` (`raftlog docs cli`).
 """
 

@@ -1,4 +1,22 @@
 # Three nodes on three hosts of a Kubernetes cluster: `raftlog docs deployment` says what to prepare.
+#
+# Deploy a release: change the image's tag or a variable, run `raftlog may-stop --wait` in a pod, and apply this file.
+#   The hash of the pod template names the release, which takes over once most pods have it. The hash does not cover the
+#   contents of a ConfigMap or Secret, so give a changed one a new name.
+# A rollout is stuck: `raftlog status` says why. Run `kubectl rollout undo statefulset raftlog`. If Kubernetes does not
+#   replace a new pod, delete that pod once `raftlog may-stop` allows it, and never an old pod.
+# Drain a host: an eviction waits until all other pods are ready. Each pod needs a host of its own, so keep a spare host.
+# Replace a volume: run `raftlog may-stop raftlog-2 --wait`, then delete the claim data-raftlog-2 and the pod. The new pod
+#   replaces the member of its name. If a majority of the volumes is lost, see `raftlog docs lost-quorum`.
+# Add nodes: run `kubectl scale statefulset raftlog --replicas=5`. The certificate fits any number of pods.
+# Remove a node: run `raftlog member remove` for the highest number, scale down by one, and delete that pod's claim.
+#   Scaling alone leaves a dead voter. With two replicas no pod may ever stop, so the second pod never becomes ready.
+# Stop and start all pods: scale to 0 and back. The hook may keep the last pods for five minutes. The volumes stay.
+#
+# No pod can refuse to stop. If the cluster needs a pod, its hook waits for five minutes, and then the pod stops anyway.
+# The cluster then stops serving until enough pods are back, but loses no acknowledged write.
+# A forced deletion, a failed host and the memory limit leave no time for a snapshot. If that hits all pods and they return
+# with a new release, `raftlog status` may ask for the previous release: undo the rollout, and update again once they are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -84,6 +102,7 @@ spec:
             - {name: http, containerPort: 7080}
           # A rolling update stops the pod with the next lower number as soon as this pod is ready. That pod may be the
           # last that runs the code in force, so this pod counts as started only once the cluster can do without that pod.
+          # Until then, this pod has no liveness check.
           startupProbe:
             exec: {command: [sh, -c, 'n=${POD##*-}; [ "$n" = 0 ] || raftlog may-stop "${POD%-*}-$((n - 1))"']}
             periodSeconds: 5
@@ -110,6 +129,8 @@ spec:
           resources:
             # For a state of up to 500 MB in memory. A snapshot or a deployment needs about three copies of the state,
             # plus 500 MiB for the node, its helper and the probe. A container that exceeds its limit is killed as a whole.
+            # Replicas hold the same state, so that may hit all pods at once. The kubelet setting singleProcessOOMKill
+            # (1.32 and later) kills only the snapshot process.
             requests: {cpu: "1", memory: 2Gi}
             limits: {memory: 2Gi}
           volumeMounts:

@@ -120,12 +120,12 @@ RECORD_GROUPS = Figures[RecordGroupStatus](
             ),
             (
                 "record_group_undelivered_seconds",
-                "Seconds since this node first saw a record group's oldest unconfirmed instruction.",
+                "Seconds since this node first saw a record group's oldest unconfirmed instruction; use the max.",
                 lambda group: group.undelivered_seconds,
             ),
             (
                 "record_group_leaderless_seconds",
-                "For how long a record group has had no announced leader.",
+                "For how long a record group has had no announced leader; take the max of all nodes.",
                 lambda group: group.leaderless_seconds,
             ),
         ),

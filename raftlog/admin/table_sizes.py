@@ -67,7 +67,11 @@ TABLE_SIZES = Figures[TableStatus](
         labels={"name": lambda table: table.machine, "table": lambda table: table.name},
         values=(
             ("table_rows", "Rows in this node's replica of a table.", lambda table: table.rows),
-            ("table_bytes", "Bytes of the encoded keys and values of a table.", lambda table: table.bytes),
+            (
+                "table_bytes",
+                "Bytes of the encoded keys and values of a table; its files are larger.",
+                lambda table: table.bytes,
+            ),
         ),
     ),
 )

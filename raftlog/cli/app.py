@@ -40,7 +40,7 @@ _COMMANDS_BY_TASK = {
         "kv": "Read and write the key-value store.",
         "sql": "Run SQL statements, or open an SQL shell.",
         "lock": "Run a command on one host at a time.",
-        "topics": "Produce, consume and manage Kafka-compatible topics.",
+        "topics": "Run a local cluster for Kafka clients, and manage topics.",
     },
     "Set up a cluster": {
         "serve": "Run one node.",
@@ -132,7 +132,11 @@ class LazyCommandGroup(click.Group):
 @click.option("--debug", is_flag=True, help="Show the traceback of an error (also: RAFTLOG_DEBUG=1).")
 @click.pass_context
 def app(ctx: click.Context, debug: bool) -> None:
-    """Run and manage a replicated, durable log and the state machines that read it."""
+    """Run and manage a replicated, durable log and the state machines that read it.
+
+    `raftlog docs cli` explains what all commands share. To see gRPC's own log, for example when a TLS handshake
+    fails, set GRPC_VERBOSITY=INFO.
+    """
     from raftlog.cli.invocation import Invocation
 
     invocation = ctx.ensure_object(Invocation)

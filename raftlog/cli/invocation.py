@@ -54,6 +54,10 @@ _TLS_FIELDS = ("tls_ca", "tls_cert", "tls_key", "tls_name", "token")
 class Invocation:
     """The shared flags of one `raftlog` run. Every command, including plugins, receives this as click's `obj`.
 
+    To add a subcommand, register a click command in the entry-point group `raftlog.commands` of your
+    pyproject.toml, as in `total = "shop.cli:total"`. raftlog adds `--node`, `--dir`, `--machine`, `--timeout`,
+    `--json` and the TLS flags, and converts failed calls to its exit codes.
+
     Example:
         @click.command()
         @click.pass_obj

@@ -148,7 +148,7 @@ class Machine(StateMachine):
     part_roles: ClassVar[str] = ""
     """The `module:function` that says which parts of the state, such as keys or topics, a call touches.
 
-    Access control uses the function for roles that are limited to such parts
+    `raftlog docs security` has an example. Access control uses the function for roles that are limited to such parts
     (`raftlog.server.access.access_control`). Inherited.
     """
     consistency_check: ClassVar[str] = ""

@@ -10,6 +10,7 @@ Start reading at `server`, which wires the other modules together.
   share `access`, `certificate_renewal`, `connection_limit` and `internal_errors`.
 - Request handling: `services` for clients, `admin_service`, `status` and `conditions` for operators,
   `archive_service` and `archive_registry` for archivers.
+- `catalogue` describes every metric, alert and condition, for the manual.
 - Work on the leader: `leadership`, and the `handlers` of events.
 - `raftlog serve`: `process` adds signal handling, and `logging_setup` writes the log to standard error. `terminal`
   connects prints and breakpoints to a developer.

@@ -88,6 +88,13 @@ def parse_time(text: str, now: datetime | None = None) -> Micros | Day:
 def parse_datetime(text: str) -> datetime:
     """Parse a time like the command line does. A date means its start, and the default zone is the host's.
 
+    These forms work: "2026-05-01 14:04", ISO 8601, "May 1, 2026 7:17 PM", "01.05.2026 14:04", "14:04" (today),
+    "yesterday 7:17 PM", "6mo ago" (calendar months), and Unix time in seconds to nanoseconds. So do the output of
+    `date` in English, and any time that raftlog prints, including the name of a backup file.
+
+    Add a zone such as "UTC", "+02:00" or "Europe/Paris" to a local time that occurs twice when the clocks change.
+    "01/02/2026" is ambiguous, and so is an abbreviation such as "CST", unless the host's zone uses it.
+
     Example:
         parse_datetime("10min ago")
 

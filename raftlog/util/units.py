@@ -75,6 +75,13 @@ def parse_duration(text: str, *, unit: str | None = "s") -> float:
 
     A month has 31 days, and a year 366.
 
+    The units are `ns`, `us`, `ms`, `s`, `m` or `min`, `h`, `d`, `w`, `mo` and `y`. `6M`, `1y6m` and `1:30` are
+    ambiguous, although flags that delete nothing read `6M` as minutes and warn.
+
+    Always write a unit. Where a bare number still works, it counts milliseconds in `--heartbeat`,
+    `--election-timeout` and the arguments of the key-value store, locks and queue; microseconds in timers; days in
+    `--days`; and seconds elsewhere. Limits on retention warn of a bare number, or reject it.
+
     Example:
         parse_duration("1h30m")  # 5400.0
         parse_duration("250", unit="ms")  # 0.25
@@ -120,6 +127,8 @@ def format_duration(seconds: float) -> str:
 
 def parse_size(text: str) -> int:
     """Return the bytes of a size. `64MB` counts in powers of 1000; `64MiB`, `64Mi` and `64M` in powers of 1024.
+
+    A bare number means bytes. The prefixes are K, M, G, T and P in either case, and fractions work.
 
     Example:
         parse_size("1.5kB")  # 1500

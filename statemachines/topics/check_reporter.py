@@ -11,7 +11,7 @@ _GRACE_SECONDS = 20.0
 
 
 class CheckReporter:
-    """Reports one check as skipped while the check fails in any log. `raftlog docs metrics` lists the names.
+    """Reports one check as skipped while the check fails in any log. List its name in `KNOWN_CHECKS`.
 
     A check that consists of several jobs in one log passes the job's number as `log`.
 

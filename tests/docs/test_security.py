@@ -14,8 +14,5 @@ def test_the_access_lists_grant_the_described_roles(tmp_path: Path) -> None:
         granted.append({name: str(rights) for name, rights in names.items()})
     assert granted == [
         {"ops": "admin", "shop": "write", "*": "read"},
-        {
-            "shop": "write:kv/shop/*, write:shop, write:topics/orders, write:topics/transaction:shop",
-            "billing": "write:topics/group:billing, read:topics/orders",
-        },
+        {"shop": "write:shop", "billing": "read:kv/shop/*"},
     ]

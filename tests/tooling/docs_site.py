@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from itertools import groupby
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +24,7 @@ import click
 from raftlog import __version__
 from raftlog.cli.app import app
 from raftlog.cli.commands.docs import pages
+from raftlog.server.catalogue import catalogue_entries
 
 ROOT = Path(__file__).resolve().parents[2]
 PLACE = ROOT / "build" / "docs"
@@ -90,18 +92,27 @@ def for_python_markdown(text: str) -> str:
 
 
 def write_reference() -> list[Any]:
-    """Write a reference page for each module and for the command line, and return their navigation entries."""
+    """Write a reference page for each module, the command line and monitoring, and return their navigation entries."""
     overview = (SOURCE / REFERENCE).read_text(encoding="utf-8")
     (SOURCE / REFERENCE).write_text(MODULE_ROW.sub(r"- [`\1`](reference/\1.md):", overview), encoding="utf-8")
     texts = {
         "commands": "# Commands and flags\n\n"
-        + "".join(command_help(app, click.Context(app, info_name="raftlog")))
+        + "".join(command_help(app, click.Context(app, info_name="raftlog"))),
+        "monitoring": catalogue_page(),
     }
     texts |= {module: module_page(module) for module in MODULE_ROW.findall(overview)}
     (SOURCE / "docs" / "reference").mkdir()
     for name, text in texts.items():
         (SOURCE / "docs" / "reference" / f"{name}.md").write_text(text, encoding="utf-8")
     return [{"Overview": REFERENCE}, *(f"docs/reference/{name}.md" for name in texts)]
+
+
+def catalogue_page() -> str:
+    """Return the reference page of metrics, alerts, conditions, skipped checks and log events."""
+    lines = ["# Metrics, alerts and conditions", "", "[Monitoring](../metrics.md) explains how to use them."]
+    for section, entries in groupby(catalogue_entries(), lambda entry: entry.section):
+        lines += ["", f"## {section}", "", *(f"- **`{entry.name}`**: {entry.text}" for entry in entries)]
+    return "\n".join(lines) + "\n"
 
 
 def module_page(module: str) -> str:

@@ -76,6 +76,10 @@ def command(
     all nodes of that domain share the certificate. Run the command again to renew certificates with the same keys, or
     with new names to add certificates. Anyone who has DIR/ca.key can issue certificates, so keep that file away from
     the nodes.
+
+    A running node switches to renewed files once they work on a temporary loopback port, with the members that it
+    reaches, and on its own gRPC port. A certificate from your own authority must have the node's name, allow server
+    authentication and, with --tls-mutual, client authentication. Its key must be RSA, P-256 or P-384.
     """
     try:
         names = [node.name for node in nodes] + [_check_file_name(client) for client in clients]

@@ -49,6 +49,11 @@ def command(invocation: Invocation, names: tuple[str, ...], wait: float | str | 
     Exit code 0: yes; 1: no, and the message names what would lose its majority; 4: no node responds. The answer is
     not a lock, so let one operator or script stop nodes at a time.
 
+    During a move or a replacement, the next voters must keep a majority too. During a deployment, some voter must
+    still run the code in force. A state machine with one or two voters cannot lose any, and --wait says so at once.
+    A link that silently drops packets is noticed after about ten seconds. Over HTTP, ask `/may-stop` or
+    `/may-stop?node=n1,n2`, with the role read.
+
     \b
     Example:
         raftlog may-stop n2 --wait && ssh n2 systemctl restart raftlog

@@ -36,6 +36,13 @@ def command() -> None:
     complete: check with `raftlog member list`, or repeat the command to wait. The first digits of an id are enough.
 
     Name the nodes with --node, --dir or RAFTLOG_NODES. One reachable node is enough.
+
+    To add or replace a node by hand, start it with an empty data directory, the cluster's first state machine in
+    --machine, and `raftlog serve --join ADDR`, with --replace MEMBER or --learner if you need them. The node must
+    be able to import the other state machines. Wait until its /readyz returns 200 before you stop another node.
+
+    --force cannot replace a lost majority. After a forced change, nothing is committed until a majority of both the
+    old and the new voters responds. In Python, use `raftlog.admin.members.Members`.
     """
 
 
@@ -198,6 +205,9 @@ def update(
     After changing the address, start the node at the new address with the same data directory. To undo the
     change, set the old address again. The address is rejected if another node responds there. Without --force, it
     is also rejected if the cluster could commit nothing until the member has moved.
+
+    A leader hands over to a voter with a higher priority once that voter has been healthy for ten election
+    timeouts. A node with priority -1 leads only while no other voter can.
     """
     if name is None and address is None and priority is None:
         raise click.UsageError("specify what to change: --name, --address or --priority")

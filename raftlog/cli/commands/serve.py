@@ -159,7 +159,8 @@ def _load_config(ctx: click.Context, _: click.Parameter, path: Path | None) -> N
     "--direct-port",
     type=click.IntRange(0, 65_535),
     help="Also listen on this port for direct connections, which are faster than gRPC. Peers and clients move "
-    "there by themselves. 0 picks a free port.",
+    "there by themselves, past any proxy, if they reach the same port number at the host of the gRPC address. "
+    "Subscriptions, snapshots and health checks stay on gRPC. 0 picks a free port.",
 )
 @click.option(
     "--http",
@@ -327,6 +328,14 @@ def command(
     classes. Stopping the node immediately loses no acknowledged write either, but the next start must replay the log.
     SIGHUP stops only a node that was started in a terminal. Certificates and the access list are reloaded when they
     change; all other settings are read only at startup.
+
+    With --cluster, a fresh node replaces the member of its name at once if that member had the same address, and
+    otherwise after 30 election timeouts of silence. It withdraws if that member returns before the swap. If the
+    member is alive for ten election timeouts, the node no longer replaces it unless you restart the node. A
+    learner's successor is a learner. Without --initial-size, a single address only finds a running cluster.
+
+    A node serves up to 4,096 client connections on all ports, and each needs an open file: a limit of 1,024 files
+    allows 904. Allow more files for over ten state machines. A frozen client's connection is closed within 140 s.
 
     See `raftlog docs deployment`.
     """

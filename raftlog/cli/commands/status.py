@@ -104,6 +104,10 @@ def command(invocation: Invocation, watch: bool, wait: float | None) -> None:
     `raftlog handlers list`. `splits` has the progress of running splits, and `record_groups` the state of the
     groups that store spread topics. `code` has the code in force of each of your own state machines and shards,
     and the nodes with other code. `tables` has the rows and bytes of each table in each state machine or shard.
+
+    The role `starting` means that a node is still reading its log, which can take minutes. With several state
+    machines, a second table shows the leader and lag of each: `preferred` is the node that normally leads, and
+    `absent` marks a node that does not run the state machine.
     """
     deadline, directory = time.monotonic() + (wait or 0.0), invocation.local_directory()
     while directory is not None and not (directory / FILE).exists() and time.monotonic() < deadline:

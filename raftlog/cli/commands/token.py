@@ -20,6 +20,10 @@ def command(invocation: Invocation) -> None:
 
     The client reads the token from RAFTLOG_TOKEN. The access list (`raftlog serve --access`) holds only the token's
     SHA-256, under the client's role. This command stores nothing.
+
+    A client's session and idempotency keys belong to its token or, without a token, to the names in its
+    certificate. Only an administrator can use another caller's session, and a running client whose names change
+    loses its session.
     """
     token = _PREFIX + secrets.token_urlsafe(_BYTES)
     listed = f"sha256:{fingerprint(token)}"

@@ -16,7 +16,12 @@ from raftlog.transport.peer.handshake import PROTOCOL_VERSION
 @json_option
 @click.pass_obj
 def command(invocation: Invocation) -> None:
-    """Show the versions of raftlog, its protocol and its log format."""
+    """Show the versions of raftlog, its protocol and its log format.
+
+    The build is a hash of the source code, which distinguishes checkouts between releases. The protocol version
+    covers the framing between nodes, and two nodes use the latest that both support. `raftlog status --json` shows
+    the cluster's feature level as `level_in_force`, and the `version` of its class as `vocabulary_in_force`.
+    """
     facts = {
         "raftlog": __version__,
         "build": source_digest(),

@@ -19,6 +19,10 @@ records. `write` for a topic also allows creating it and deleting its records. `
 deleting it, and committing its offsets for topics that the caller may read. Kafka clients get lists without the items
 that they may not read. A call that names no part, such as `Topics.sizes` or a method that a subclass adds or
 overrides, needs a role for the whole state machine.
+
+A state machine that is added under the name of a removed one inherits its roles. `raftlog timers resume` needs a
+role for the whole cluster. On the HTTP port and the front ends, a TLS connection counts toward the connection limit
+only after its handshake.
 """
 
 from raftlog.server.access.access_control import Access, OwnNodePermit, Permit

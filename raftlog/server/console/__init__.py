@@ -7,4 +7,9 @@
 - `page`: `ConsolePage`, the API with which a state machine builds its view.
 
 The folder `static` has the browser's code.
+
+Views use linearizable reads, so they show an error while there is no leader. The default view shows the first
+twelve queries that need no arguments, and an empty field of a form means the parameter's default. A table's page
+takes a prefix or a first key as the page shows it: binary data as `0x00ff`, and a tuple by its first part or as
+JSON.
 """

@@ -79,10 +79,19 @@ class ConsolePage:
     gets a command's name and result, and returns a sentence to mark the command as rejected in the list of newest
     entries, or None.
 
+    The view must not block. If it raises an exception, the error appears on the page and in the node's log. For the
+    example, a class `Stock` in stock.py sets `console_view = "stock:view"`. The view has a search field and a
+    table, whose buttons call `deliver` with the row's item and ask the user for the count.
+
     Example:
         async def view(page: ConsolePage) -> None:
-            stock = await page.call(Shop.stock)
-            page.table("Stock", ["Item", "Count"], stock.items())
+            part = page.field("part", "Items that contain")
+            rows = []
+            for item, left in await page.call(Stock.find, part):
+                question = f"Book a delivery of {item}?"
+                button = page.action("Deliver", question, Stock.deliver, given={"item": item}, ask={"count": "10"})
+                rows.append([item, left, button])
+            page.table("Stock", ["Item", "Left", ""], rows)
     """
 
     def __init__(

@@ -90,12 +90,12 @@ _SERVER_GAUGES: Sequence[tuple[str, str, Callable[[ServerMetrics], float | None]
     ("ready", "1 while the node serves and carries its share, as /readyz says.", lambda server: server.ready),
     (
         "spare_voters",
-        "Voters that may still fail before some group has no majority; -1 if a group has none already.",
+        "Voters that may still fail before some group has no majority; -1 if a group has none. Up to 15 s old.",
         lambda server: None if server.redundancy is None else _spare_voters(server.redundancy),
     ),
     (
         "missing_replicas",
-        "Voting replicas in the whole cluster that do not run, have not caught up or are out of reach.",
+        "Voting replicas in the cluster that do not run, have not caught up or are out of reach. Up to 15 s old.",
         lambda server: None if server.redundancy is None else server.redundancy.missing_replicas,
     ),
     (
@@ -113,7 +113,7 @@ _SERVER_GAUGES: Sequence[tuple[str, str, Callable[[ServerMetrics], float | None]
         "Free bytes of the file system with the node's data.",
         lambda server: server.disk_free,
     ),
-    ("disk_size_bytes", "Size of that file system.", lambda server: server.disk_size),
+    ("disk_size_bytes", "Size of the file system with the node's data.", lambda server: server.disk_size),
     ("subscribers", "Streams of events that the node serves.", lambda server: server.subscribers),
     (
         "subscribers_limit",
@@ -133,7 +133,7 @@ _SERVER_GAUGES: Sequence[tuple[str, str, Callable[[ServerMetrics], float | None]
     ),
     (
         "certificate_expiry_timestamp_seconds",
-        "When the node's TLS certificate ends, in seconds since the Unix epoch.",
+        "When the node's TLS certificate ends, or one of its authorities if earlier, in seconds since the Unix epoch.",
         lambda server: server.certificate_end,
     ),
 )
@@ -190,7 +190,11 @@ _GROUP_COUNTERS: Sequence[tuple[str, str, Callable[[GroupMeasures], float]]] = (
 _HANDLER_GAUGES: Sequence[tuple[str, str, Callable[[HandlerStatus], float]]] = (
     ("handler_backlog", "Events that a handler has yet to handle.", lambda status: status.backlog),
     ("handler_lag_seconds", "Age of a handler's oldest unhandled event.", lambda status: status.lag_seconds),
-    ("handler_failures", "Failed attempts at that event.", lambda status: status.failures),
+    (
+        "handler_failures",
+        "Failed attempts at a handler's oldest unhandled event.",
+        lambda status: status.failures,
+    ),
     (
         "handler_full",
         "1 while a handler's backlog makes its group reject commands.",
@@ -257,7 +261,8 @@ def families(server: ServerMetrics) -> Iterator[Metric]:
     yield _counter("rejected_subscribers", text, (), {(): server.rejected_subscribers})
     yield _machine_metric(server.node)
     for name, text, label_names, of_placement in _PLACEMENT_GAUGES:
-        yield _gauge(name, text, label_names, of_placement(server.placement) if server.placement else {})
+        samples = of_placement(server.placement) if server.placement else {}
+        yield _gauge(name, f"{text} Reported by the first state machine's leader.", label_names, samples)
     for figures in FIGURES:
         if figures.gauges is not None:
             yield from _row_metrics(figures.gauges, server.figures.get(figures.key, ()))
@@ -310,7 +315,10 @@ def _spare_voters(redundancy: Redundancy) -> int:
 
 
 def _machine_metric(node: NodeMeasures | None) -> Metric:
-    text = "The name and class of each state machine, by its group."
+    text = (
+        "The name and class of each state machine, by its group. The first state machine has group 0. To name another "
+        "series, append `* on (job, instance, group) group_left (name) raftlog_machine_info` to its query."
+    )
     family = InfoMetricFamily("raftlog_machine", text, labels=("group", "name", "machine"))
     for machine in () if node is None else node.machines:
         family.add_metric((str(machine.group), machine.name, machine.classes[0]), {})
@@ -383,14 +391,19 @@ def _call_metrics(node: NodeMeasures | None) -> Iterator[Metric]:
         for call, counts in counts_by_call.items()
         for kind in Kind
     }
-    text = "Calls of the node's clients by outcome, such as ok, failed (it did not happen) and unknown."
+    text = "Calls of the node's clients by outcome, such as ok, failed (it did not happen) and unknown (it may have)."
     yield _counter("calls", text, ("call", "outcome"), outcomes)
     refused = {
         (call, reason): count
         for call, counts in counts_by_call.items()
         for reason, count in counts.refused.items()
     }
-    yield _counter("refused_calls", "Calls with the outcome failed, by reason.", ("call", "reason"), refused)
+    text = (
+        "Calls with the outcome failed, by reason. Clients retry most of them, so they reveal trouble early. The "
+        "reasons are busy, no_leader, not_leader, no_space, no_state (the node cannot serve its state), outdated (a "
+        "member is too old for the call), closing, by_leader (the leader rejected a forwarded call) and other."
+    )
+    yield _counter("refused_calls", text, ("call", "reason"), refused)
 
 
 def _duration_metrics(groups: Sequence[GroupMeasures], node: NodeMeasures | None) -> Iterator[Metric]:

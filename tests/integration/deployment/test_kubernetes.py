@@ -156,7 +156,8 @@ def test_prometheus_finds_and_scrapes_the_pods(sandbox: Sandbox) -> None:
         sandbox.run("", f"{KUBECTL} -n {NAMESPACE} create -f pod.json")
         status = json.dumps({"status": {"podIP": ip, "podIPs": [{"ip": ip}]}})
         sandbox.run("", f"{KUBECTL} -n {NAMESPACE} patch pod {name} --subresource=status -p '{status}'")
-    config = yaml.safe_load(blocks("deployment#monitor-the-pods", "yaml")[0].replace("default", NAMESPACE))
+    job = MANIFEST.with_name("prometheus-kubernetes.yml").read_text()
+    config = yaml.safe_load(job.replace("default", NAMESPACE))
     config["global"] = {"scrape_interval": "3s", "evaluation_interval": "3s"}
     config["scrape_configs"][0]["kubernetes_sd_configs"][0]["kubeconfig_file"] = "/data/kubeconfig"
     (home / "tls/prometheus.yml").write_text(yaml.safe_dump(config))

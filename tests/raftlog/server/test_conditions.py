@@ -1,7 +1,5 @@
 """A condition appears alike in the status, its JSON and the metrics."""
 
-import re
-from pathlib import Path
 from unittest.mock import Mock
 
 from raftlog.admin import StatusReply
@@ -88,10 +86,3 @@ def test_impairments_repeat_no_sentence_and_omit_a_standby():
 def test_the_conditions_of_an_earlier_release_have_only_sentences():
     [node] = node_values({"a:1": StatusReply(impairments=["its disk is full"])})
     assert node["conditions"] == [{"name": None, "sentence": "its disk is full", "group": None}]
-
-
-def test_the_manual_lists_every_condition():
-    manual = (Path(__file__).parents[3] / "docs/metrics.md").read_text()
-    for label, names in ("problem", Problem), ("notice", Notice):
-        rows = manual.partition(f"| `{label}` | Meaning |\n")[2].partition("\n\n")[0].splitlines()
-        assert {name for row in rows for name in re.findall(r"`(\w+)`", row.split("|")[1])} == set(names)

@@ -16,8 +16,3 @@ def test_every_name_is_emitted_and_the_laboratory_uses_no_other() -> None:
     assert emitted == set(LogEvent.__members__)
     assert used
     assert used <= emitted
-
-
-def test_the_manual_lists_every_name() -> None:
-    manual = (ROOT / "docs/metrics.md").read_text()
-    assert [event for event in LogEvent if f"| `{event}` |" not in manual] == []

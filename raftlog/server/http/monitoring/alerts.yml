@@ -15,7 +15,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.job }} has no leader and accepts no commands."
-          description: "Bring back a majority of its {{ $value }} nodes: `raftlog status` names those that are missing."
+          description: "Bring back a majority of its {{ $value }} nodes: `raftlog status` names those that are missing. If they are gone for good, see `raftlog docs lost-quorum`."
 
       - alert: RaftlogClusterGone
         # Service discovery drops a pod without an address, so its series end instead of becoming 0. A job is
@@ -29,7 +29,7 @@ groups:
           severity: critical
         annotations:
           summary: "Prometheus finds no node of {{ or $labels.job \"any raftlog cluster\" }}."
-          description: "Check whether the pods are pending or deleted, and whether the scrape job still selects them."
+          description: "Check whether the pods are pending or deleted, and whether the scrape job still selects them. If you have retired the cluster, silence this alert for a day."
 
       - alert: RaftlogMachineNoLeader
         # If no state machine has a leader, RaftlogNoLeader fires instead.

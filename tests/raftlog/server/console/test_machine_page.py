@@ -3,6 +3,7 @@
 import asyncio
 import enum
 import sys
+import textwrap
 import time
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -12,7 +13,7 @@ import pytest
 import pytest_asyncio
 from pydantic import BaseModel, Field
 
-from raftlog import Client, Machine, MachineError, command, query
+from raftlog import Client, ConsolePage, Machine, MachineError, command, query
 from raftlog.client.cluster_file import reserve_ports
 from raftlog.server import Address
 from statemachines.kv import HistoryLimits, KeyValue, Put
@@ -23,7 +24,6 @@ from statemachines.topics import Topics
 from statemachines.topics.consumer_groups import Committed
 from statemachines.topics.links.messages import Message, encode_batch
 from statemachines.topics.messages import Commit
-from tests.docs.pages import python_blocks
 from tests.raftlog.server.console.browser import browser, needs_browser
 from tests.support.polling import until
 from tests.support.processes import process
@@ -126,11 +126,39 @@ async def notes(page):
     page.line(ascii(text), page.action("Edit", "Save?", Notes.change, {}, {"text": text or ""}))
 
 
+STOCK = """\
+from raftlog import ConsolePage, Machine, command, query
+
+
+class Stock(Machine):
+    console_view = "stock:view"
+
+    left: dict[str, int]
+
+    def __init__(self) -> None:
+        self.left = {}
+
+    @command
+    def deliver(self, item: str, count: int) -> None:
+        self.left[item] = self.left.get(item, 0) + count
+
+    @query
+    def find(self, part: str) -> list[tuple[str, int]]:
+        return sorted(each for each in self.left.items() if part in each[0])[:50]
+
+
+"""
+
+
+def example_view() -> str:
+    return textwrap.dedent(ConsolePage.__doc__.partition("Example:\n")[2])
+
+
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def console(tmp_path_factory):
     """One browser, and one node with every state machine of this module."""
     directory = tmp_path_factory.mktemp("console")
-    (directory / "stock.py").write_text(*python_blocks("docs/console.md"))
+    (directory / "stock.py").write_text(STOCK + example_view())
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(directory)
         from stock import Stock  # a dynamic import would make all tests the code of this module's classes

@@ -38,7 +38,7 @@ tests:
           - exp_labels: {severity: critical, job: raftlog}
             exp_annotations:
               summary: "raftlog has no leader and accepts no commands."
-              description: "Bring back a majority of its 2 nodes: `raftlog status` names those that are missing."
+              description: "Bring back a majority of its 2 nodes: `raftlog status` names those that are missing. If they are gone for good, see `raftlog docs lost-quorum`."
 
   - name: targets vanish, of a whole cluster, of a member, and of a node that was removed
     interval: 1m

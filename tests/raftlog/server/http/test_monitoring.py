@@ -1,4 +1,4 @@
-"""The dashboard, the alert rules and the manual use only metrics, labels and values that nodes export."""
+"""The dashboard, the alert rules and the catalogue use only metrics, labels and values that nodes export."""
 
 import json
 import re
@@ -10,13 +10,13 @@ import pytest
 import yaml
 
 import raftlog
+from raftlog.server.catalogue import catalogue_entries
 from raftlog.server.http.metrics import ServerMetrics, families
 from tests.support import ROOT
 from tests.support.cluster import additions, node_of, run_cluster, submit, wait_for_leader
 from tests.support.processes import program_output
 
 MONITORING = Path(raftlog.__file__).parent / "server" / "http" / "monitoring"
-MANUAL = ROOT / "docs/metrics.md"
 SELECTOR = re.compile(r"\b(raftlog_\w+)(?:\{([^}]*)\})?")
 MATCHER = re.compile(r'(\w+)\s*(?:=~|!~|!=|=)\s*"([^"]*)"')
 OF_PROMETHEUS = {"job", "instance"}
@@ -64,14 +64,21 @@ def test_dashboard_and_alert_queries_use_existing_metrics_and_labels():
                 assert set(values.split("|")) <= real[name][label], f"{name} has no such {label}"
 
 
-def test_the_manual_lists_every_metric_and_every_alert():
-    text = MANUAL.read_text()
+def test_the_catalogue_lists_every_metric_and_every_alert():
+    texts = defaultdict(dict)
+    for entry in catalogue_entries():
+        texts[entry.section][entry.name] = entry.text
     suffix = {"counter": "_total", "info": "_info"}
     now = ServerMetrics(labels={}, serving=False, node=None)
-    rows = set(re.findall(r"^\| `(raftlog_\w+)` \| (\w+) \|", text, re.MULTILINE))
-    assert rows == {(each.name + suffix.get(each.type, ""), each.type) for each in families(now)}
+    assert list(texts["Metrics"]) == [each.name + suffix.get(each.type, "") for each in families(now)]
+    assert texts["Metrics"]["raftlog_calls_total"].startswith("Counter, by `call`, `outcome`. Calls of")
     rules = yaml.safe_load((MONITORING / "alerts.yml").read_text())["groups"][0]["rules"]
-    assert set(re.findall(r"^- `(Raftlog\w+)`: ", text, re.MULTILINE)) == {rule["alert"] for rule in rules}
+    assert list(texts["Alerts"]) == [rule["alert"] for rule in rules]
+    for rule in rules:
+        text = texts["Alerts"][rule["alert"]]
+        assert text.lower().startswith(rule["labels"]["severity"])
+        assert rule["annotations"]["description"].replace("{{ $value }}", "`value`") in text
+        assert text.endswith(f"{rule['for'] + ' of' if 'for' in rule else 'on'} `{rule['expr']}`.")
 
 
 @pytest.mark.medium
