@@ -15,7 +15,7 @@ The public API, by task:
 - Say how a split divides the state: `ByKey`, `Copied`, `Owns`, `NotDivisible` (`raftlog docs splitting`).
 - Test a state machine: `check_machine`, and after a change `check_upgrade`.
 - Start a cluster on this host: `LocalCluster`.
-- Read a cluster's history: `Archive`, `Past`, `ArchiveError` (`raftlog docs point-in-time-recovery`).
+- Read a cluster's history: `Archive`, `Past`, `ArchiveError` (`raftlog docs archive`).
 - Watch a query: `QueryWatch` (`raftlog docs watch`).
 - Subscribe to events: `Event`, `Subscription`, `Position`, `NOW`, `Compacted`, `HistoryChanged` (`raftlog docs
   events`).

@@ -365,7 +365,10 @@ def _clock_warnings(view: GroupView) -> Iterator[str]:
             f"{view.name_of(node)} by {timedelta(seconds=round(offset))}"
             for node, offset in differing.items()
         )
-        yield f"warning: log time is {direction} the clock of {clocks}: {advice} (`raftlog docs clocks`)"
+        yield (
+            f"warning: log time is {direction} the clock of {clocks}: {advice} "
+            "(`raftlog docs troubleshooting#clocks`)"
+        )
 
 
 def node_values(answers: NodeStatuses) -> Iterator[dict[str, object]]:

@@ -113,7 +113,7 @@ def check_upgrade(
       on a node that has no stored sources, such as a new member.
     - If the stored sources cannot be imported or the class is not deterministic, the node starts and logs why.
     - Data files and installed packages do not count as changes. If they alter results, the node is fenced
-      (`raftlog docs divergence`).
+      (`raftlog docs troubleshooting#divergence`).
 
     Args:
         old: the previous class, from a copy of its file or renamed in the same file.

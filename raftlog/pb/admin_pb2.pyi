@@ -2187,7 +2187,7 @@ Global___RestoredGroup: _TypeAlias = RestoredGroup  # noqa: Y015
 
 @_typing.final
 class Retention(_message.Message):
-    """The thresholds that trigger a snapshot, and how much log is retained behind it (`raftlog docs snapshots`)."""
+    """When a snapshot is due, and how much log is retained behind it (`raftlog docs troubleshooting#snapshots`)."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -137,7 +137,11 @@ class ServeOptions:
     """Whether to allow listening beyond loopback without TLS."""
     settings: Settings = field(default_factory=Settings)
     retention: Retention = field(default_factory=Retention)
-    """When a snapshot is due, and how much of the log before it is kept."""
+    """When a snapshot is due, and how much of the log before it is kept.
+
+    To keep garbage collection short with a large state, as `raftlog serve` does, run an embedded node within
+    `async with raftlog.node.gc_tuning.GcTuner()`.
+    """
     accept_code: str = ""
     """Comma-separated fingerprints of changed classes that may run despite failing the upgrade check."""
     release: str = ""

@@ -62,7 +62,7 @@ def stored_fields() -> list[str]:
 def test_the_stored_fields_are_those_of_the_list() -> None:
     assert stored_fields() == (ROOT / "tests/compatibility/stored_fields.txt").read_text().splitlines(), (
         "if an earlier release cannot read the changed file, give it a new format version from a new feature level "
-        "on (docs/formats.md); then update stored_fields.txt"
+        "on (ARCHITECTURE.md); then update stored_fields.txt"
     )
 
 

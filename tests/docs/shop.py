@@ -1,4 +1,4 @@
-"""The class of docs/point-in-time-recovery.md, apart from the tests, whose strings name environment variables."""
+"""The class of docs/archive.md, apart from the tests, whose strings name environment variables."""
 
 from raftlog import Machine, command, query
 

@@ -54,7 +54,7 @@ def test_a_section_comes_with_its_subsections_and_is_found_by_its_words() -> Non
 @pytest.mark.parametrize(
     "arguments, code, words",
     [
-        (["snapshot"], 1, "did you mean snapshots"),
+        (["snapshot"], 1, "did you mean troubleshooting"),
         (["kubernetes"], 1, "deployment"),
         (["../pyproject.toml"], 1, "there is no page"),
         (["--search", "xyzzy"], 1, "no section"),
@@ -167,9 +167,10 @@ def test_a_wheel_has_the_manual_and_a_description_without_dead_links(tmp_path: P
 
 
 @pytest.mark.parametrize(
-    "section", ["backup#restore-on-several-hosts", "lost-quorum#2-choose-the-best-survivor", "disk-trouble"]
+    "section",
+    ["backup#restore-on-several-hosts", "lost-quorum#2-choose-the-best-survivor", "troubleshooting#disks"],
 )
 def test_recovery_commands_use_the_data_directory_of_the_deployment_guide(section: str) -> None:
     (config,) = blocks("deployment#3-configure-the-nodes", "toml")
-    paths = re.findall(r"/var/lib/\S+", "".join(blocks(section, "sh")))
+    paths = re.findall(r"/var/lib/raftlog/\S+", "".join(blocks(section, "sh")))
     assert set(paths) == {tomllib.loads(config)["data-dir"]}

@@ -1,4 +1,4 @@
-"""The examples of docs/point-in-time-recovery.md work.
+"""The examples of point-in-time recovery in docs/archive.md work.
 
 tests/raftlog/archive/test_real_clusters.py follows the section "Undo one command".
 """
@@ -18,7 +18,7 @@ from tests.support.processes import TIMEOUT, succeed
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
-PAGE = "point-in-time-recovery"
+PAGE = "archive"
 
 
 def test_the_past_is_queried_restored_and_replayed(

@@ -62,7 +62,9 @@ class Past(Generic[M]):
     """A private copy of a state machine at a past moment: a context manager that can only move forward in time.
 
     The replay is verified against the digests that the nodes recorded, unless it is meant to differ. Commands from
-    before a deployment run under their own code if that is available, and otherwise under the given class.
+    before a deployment run under their own code if that is available, and otherwise under the given class. With
+    `archived_code`, `state` is a copy of the old state in your class. Read a table of `state` within the `with`
+    block, whose end removes the table's files.
 
     Example:
         with Archive("/backups/shop").at("yesterday 14:04", Shop) as past:

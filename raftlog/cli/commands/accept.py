@@ -25,6 +25,18 @@ def command(invocation: Invocation, machine: str | None, *, yes: bool) -> None:
     node does not serve. Undo the change that caused this if you can: after `raftlog accept`, the nodes serve the
     state that the replay produces now, and the acknowledged state is lost.
 
+    The log gets digests of the state a minute after a command, and less often for large states. After the last digest,
+    a node relies on its own records, which can miss a difference:
+
+    \b
+    - A power failure can lose the records of the last 5 s.
+    - A state above 256 KiB is recorded only every 6 s per MB, and at SIGTERM.
+    - Only results are recorded for SQL, topics, a class with its own `write`,
+      a `defaultdict` of pydantic models or with a function as its factory,
+      and after a query has changed the state.
+    - If all nodes were killed, only the leader may have records of the last
+      commands. The others may serve until they hear from it.
+
     The command also confirms that a fault in the log of an earlier release is not new. The nodes then take snapshots
     again, and the feature level rises. It approves the loss for which a node has rejected new code. It also ends the
     notices about dropped values, unverified states, and checks of a changed class that could not run.

@@ -56,6 +56,19 @@ def command() -> None:
 
     An archive contains everything that clients ever sent, including data that they later deleted. See `raftlog docs
     archive`.
+
+    To move or copy an archive, stop its archivers first, because they merge and remove files. Verify the files, and
+    restart the archivers with the new --to. If you run an archiver for each location, the copy becomes a separate
+    archive. With several archives, run each archiver after you add a node: a node that knows some archives keeps no log
+    for the others.
+
+    For your own S3 server, set AWS_ENDPOINT, and AWS_ALLOW_HTTP=true if it has no TLS. The server must support
+    conditional writes. Expect one write and one read per second for each busy state machine or shard. gs:// and az://
+    URLs are accepted too, but only S3 is tested, against SeaweedFS.
+
+    An archive has the source code of your classes, with any settings module that they import, so keep passwords out of
+    those. It has no events, TLS keys or flags of nodes. If you remove a state machine while no archiver runs, its last
+    commands may never be archived. If one of its nodes is down then, the archive has a gap of about a second.
     """
 
 
@@ -117,6 +130,10 @@ def follow_command(
     Retention keeps the same moments for all state machines, and measures age by the earlier of the archiver's and
     the nodes' clocks. If a step begins in a gap, the first moment after the gap is kept. --dry-run previews --keep
     without contacting the cluster.
+
+    The newest state is always kept, and steps of a day fall on midnight UTC. A shorter --snapshot-every makes recovery
+    faster and the archive larger. If you archive with --once, also run it after each deployment: a node keeps only its
+    last two snapshots and five versions of the code.
     """
     store, keys = open_store(place), Keys(encrypt_to)
     names = frozenset(name.strip().lower() for name in leave_out)
@@ -280,6 +297,9 @@ def verify_command(invocation: Invocation, place: str, key: Path | None, add_che
     A damaged snapshot loses no moment if an earlier snapshot leads to the same entries. A damaged file of entries
     loses the moments up to the next snapshot. A missing marks/ folder counts as damage, because it records where
     the archive ends. Missing files from the last five seconds cannot be detected.
+
+    The archiver replaces a missing or damaged file of the latest moment with a new snapshot. `raftlog status` warns of
+    a snapshot's damaged file until it is replaced, expires, or you delete it.
     """
     if add_checksums and key is None:
         raise click.UsageError("--add-checksums needs --key, to prove that the files are intact")
@@ -489,6 +509,9 @@ def key_command(invocation: Invocation, file: Path) -> None:
     Encryption does not cover the names of state machines and classes, the first members' addresses, times, indexes,
     sizes, or the SHA-256 hashes of topics' files. Commands that read an archive keep decrypted SQL and topic files
     in TMPDIR while they run; `raftlog restore` keeps them next to its target.
+
+    To rotate keys, restart the archiver with a new public key, and keep the old secret key for as long as you need
+    earlier moments. Checksums reveal damage without the secret key, but only --key detects deliberate changes.
     """
     secret, public = new_key()
     with open(file, "x", encoding="ascii", opener=lambda path, flags: os.open(path, flags, 0o600)) as target:

@@ -18,6 +18,10 @@ MOMENT is a time ("2026-05-01 14:04", "yesterday 14:04", "10min ago"), "before s
 "latest". QUESTION is the query to run, in one of these forms:
 
 {QUERIES_HELP}
+
+Times are log times, so different state machines and shards are only as consistent with each other as their leaders'
+clocks. "latest" is the last archived entry of each, and these can be a second or more apart: to cut all logs at the
+same time, name a time. Past tables and databases are kept in TMPDIR, so point that at a disk if /tmp is in memory.
 """
 
 

@@ -83,6 +83,9 @@ def take_command(invocation: Invocation, /, file: Path, **options: Any) -> None:
     at most 64 MiB per second. Every state machine that existed at the start is included unless it is removed
     meanwhile; the command fails if no node can provide a state machine. Even with --latest, a state machine takes
     a new snapshot if it has none, and the first state machine does so if others were added or removed since.
+
+    A standby is skipped like a failed node. Each placed state machine or shard comes from a node that stores it, so the
+    command must be able to reach all nodes. A new snapshot needs a majority of the replicas; --latest does not.
     """
     with bytes_bar() as bar:
         backup = invocation.run(
@@ -156,6 +159,8 @@ def verify_command(invocation: Invocation, file: Path) -> None:
 
     Exit code 0: the backup is sound; 5: it is damaged and unusable; 1: the file is not a backup, or is from a later
     release.
+
+    Checksums detect accidents but not tampering, so store backups where only you can write.
     """
     with bytes_bar() as bar:
         contents = check_backup(file, read_reporter(bar, "verifying", file))

@@ -35,6 +35,14 @@ def command(invocation: Invocation, timeout: float, machine: str | None) -> None
     "Differed from the leader" means that no majority agreed against that node. Nodes keep their findings in memory,
     so a diverged leader that restarts during the command is repaired, but may not be named. With several state
     machines, --patience applies to each.
+
+    Only state that a snapshot contains is compared. Tables are compared by running totals, compacted topics by their
+    last segment, and a class with its own `write` by the length and sum of its bytes. During a deployment, nodes whose
+    code is not in force are left out. Each node forks for an in-memory state, which can briefly double its memory.
+
+    If every voter has a different state, all adopt the leader's. Followers that all have other libraries, data files,
+    variables or versions than the leader are fenced instead of the leader. A fenced node renames its snapshots to
+    *.bad, and stays fenced across restarts until it is repaired.
     """
     results, machines = invocation.run(
         lambda operator, addresses: _compare_each(Members(operator, addresses), machine, timeout)

@@ -46,7 +46,15 @@ def command() -> None:
     """List the commands in an archive, find a command by its effect, replay commands, or debug one.
 
     A moment is a time ("2026-05-01 14:04", "yesterday 14:04", "10min ago"), "before sql:1234.0", "after sql:1234.0"
-    or "latest". See `raftlog docs point-in-time-recovery`.
+    or "latest". See `raftlog docs archive#point-in-time-recovery`.
+
+    These commands see only what the archiver has written, so wait a few seconds after a mistake. A moment that has
+    expired, was erased or lies in a gap cannot be read.
+
+    Without --archived-code, commands from before a deployment run under your current class, and other results are an
+    error. Installed packages, including the ready-made state machines, always run in their current version. A replay
+    that contradicts a digest in the log fails, and names what has changed. After the last digest, another library,
+    variable or data file causes a warning.
     """
 
 

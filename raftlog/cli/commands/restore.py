@@ -139,7 +139,12 @@ def command(
     From an archive, all state machines are restored to the same log time. If one end of a connector is then ahead
     of its source, that end is moved back. At "latest" it moves back by at most 2 seconds; beyond that, the command
     prints a warning. Your own classes can take part with `consistency_check` and `after_undo`.
-    The groups of spread topics are matched too: see `raftlog docs backup#spread-topics`.
+    The groups of spread topics are matched too: see `raftlog docs topics#backups`.
+
+    After --without, an undone timer does not run again: if you undo a key's expiry, the key stays until you write it or
+    call `set_ttl`. Later commands keep their versions, lease ids, fencing tokens, item numbers and claims. A change
+    that happens only because of the undo shares the version of the change before it. A later `claim` or `dequeue` takes
+    its original item, or none.
     """
     targets = [target for target in (data_dir, directory, archive_options["to"]) if target is not None]
     if len(targets) != 1:
@@ -487,8 +492,8 @@ def _machine_lines(machines: Sequence[RestoredMachine]) -> Iterator[str]:
             yield from difference_lines(machine.differences)
     if len(machines) > 1 and any(machine.differences for machine in machines):
         yield (
-            "Other state machines keep what they got from the removed commands (`raftlog docs "
-            "point-in-time-recovery#undo-one-command`)"
+            "Other state machines keep what they got from the removed commands "
+            "(`raftlog docs archive#undo-one-command`)"
         )
 
 

@@ -114,8 +114,13 @@ def command(
     No backup is written while a member of the cluster responds, or while something unidentified listens at its
     address. If the cluster uses TLS, pass the TLS flags for this check.
 
+    The log after the newest snapshot is replayed, each command under the code that first ran it: the class of
+    --machine, or else the sources in the survivor's folder `code`. So you can salvage during a deployment, with the old
+    or the new class. If those sources are missing or cannot be imported, the class of --machine runs all commands.
+
     Exit code 5: DIR is damaged and --damaged was not given. With --damaged, the log is used up to the damage, or
-    in full if an intact snapshot reaches beyond the damage.
+    in full if an intact snapshot reaches beyond the damage. A survivor is unusable if its log starts after a
+    snapshot and none of its snapshots is intact.
     """
     directories = list({path.resolve(): path for path in (directory, *others)}.values())
     earlier = None

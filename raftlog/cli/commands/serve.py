@@ -54,7 +54,15 @@ _RETENTION_FLAGS: dict[str, tuple[str, click.ParamType[Any], object, str]] = {
         _DEFAULT_RETENTION.entries,
         "Take a snapshot after this many entries.",
     ),
-    "bytes": ("--snapshot-bytes", SizeType(1), "64 MiB", "Take a snapshot after this many bytes of entries."),
+    "bytes": (
+        "--snapshot-bytes",
+        SizeType(1),
+        "64 MiB",
+        (
+            "Take a snapshot after this many bytes of entries and of writes to the files of tables. A large SQL "
+            "database waits until the entries amount to a quarter of its size."
+        ),
+    ),
     "age": (
         "--snapshot-age",
         Seconds(0, 1e9, min_open=True),

@@ -42,6 +42,10 @@ def command(invocation: Invocation, stall_timeout: float, machine: str | None) -
 
     The command returns once the snapshots are durable. Each node handles its state machines one at a time, and
     continues if one of them fails. Of placed state machines and shards, a node handles only those that it stores.
+
+    Nodes also take snapshots by themselves (`raftlog docs troubleshooting#snapshots`), and of your own classes when
+    they stop cleanly. A node keeps its last two snapshots and the log between them, unless its disk is nearly full. If
+    the newest is damaged, the node uses the older one, or else fetches the state from another node.
     """
 
     async def take_all(operator: Operator, addresses: list[str]) -> list[list[_Row | Exception]]:

@@ -39,7 +39,7 @@ _MAX_UNWITNESSED: Final = 64
 """The max number of entries whose digests are kept for `dispute`. Followers lag a leader's results by a few entries."""
 _MAX_NOTICES: Final = 5
 """The max number of notices, which is also the number of files with dropped values that a node keeps."""
-_MANUAL = "`raftlog docs upgrading#if-replay-differs`"
+_MANUAL = "`raftlog docs troubleshooting#if-replay-differs`"
 
 
 class ReplayCheck:

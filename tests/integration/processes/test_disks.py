@@ -1,4 +1,4 @@
-"""Real nodes under load whose disks are full, slow, failing or damaged (docs/disk-trouble.md)."""
+"""Real nodes under load whose disks are full, slow, failing or damaged (docs/troubleshooting.md)."""
 
 import asyncio
 import shutil

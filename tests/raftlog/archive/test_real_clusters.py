@@ -24,8 +24,8 @@ from statemachines.sql import Sql, Statement
 from statemachines.topics import Topics
 from statemachines.topics.link_state import FillLink, TableLink
 from statemachines.topics.messages import Part
+from tests.docs.pages import blocks
 from tests.raftlog.archive.archiver_process import archiver
-from tests.support import ROOT
 from tests.support.polling import wait_until
 from tests.support.processes import TIMEOUT, initialise_cluster, raftlog, run_program, running_node, succeed
 
@@ -52,14 +52,9 @@ class Shop(Machine):
 """
 
 
-def typed_in_the_manual(heading: str) -> list[list[str]]:
+def typed_in_the_manual(anchor: str) -> list[list[str]]:
     """The `raftlog` commands of a section."""
-    section = (
-        (ROOT / "docs" / "point-in-time-recovery.md")
-        .read_text(encoding="utf-8")
-        .partition(f"## {heading}\n")[2]
-        .partition("\n## ")[0]
-    )
+    section = "".join(blocks(f"archive#{anchor}", "sh"))
     lines = section.replace("\\\n", "").splitlines()
     return [shlex.split(line, comments=True)[1:] for line in lines if line.startswith("raftlog ")]
 
@@ -104,7 +99,7 @@ def test_an_update_without_where_is_found_and_undone_as_the_manual_says(tmp_path
                 interval=0.2,
             )
             found = ""
-            for words in typed_in_the_manual("Undo one command")[:-1]:
+            for words in typed_in_the_manual("undo-one-command")[:-1]:
                 given = {
                     "/backups/shop": place,
                     "10.0.0.1:7001": cluster.addresses[0],

@@ -140,7 +140,7 @@ groups:
           severity: warning
         annotations:
           summary: "Log time of {{ $labels.job }} and the clock of {{ $labels.member }} differ by {{ $value | humanizeDuration }}."
-          description: "`raftlog status` shows which clock is wrong; see `raftlog docs clocks`."
+          description: "`raftlog status` shows which clock is wrong; see `raftlog docs troubleshooting#clocks`."
 
       # -- disks and state
 
@@ -162,7 +162,7 @@ groups:
           severity: warning
         annotations:
           summary: "The disk of {{ $labels.instance }} of {{ $labels.job }} has {{ $value | humanize1024 }}B left."
-          description: "Free some space, or reduce the log retention; see `raftlog docs snapshots`."
+          description: "Free some space, or reduce the log retention; see `raftlog docs troubleshooting#snapshots`."
 
       - alert: RaftlogStateInDoubt
         expr: raftlog_problem{problem=~"fenced|states_differ|not_applying|replay_unconfirmed"} == 1
@@ -233,7 +233,7 @@ groups:
           severity: warning
         annotations:
           summary: "Two nodes of {{ $labels.job }} had different states, in {{ $labels.part }} of group {{ $labels.group }}."
-          description: "The nodes repair this automatically. If it happens again, see `raftlog docs divergence` for causes."
+          description: "The nodes repair this automatically. If it happens again, see `raftlog docs troubleshooting#divergence` for causes."
 
       - alert: RaftlogQuotaNearlyFull
         expr: max by (job) (raftlog_problem{problem="quota_nearly_full"}) == 1

@@ -113,7 +113,7 @@ tests:
           - exp_labels: {severity: warning, job: raftlog, member: n2}
             exp_annotations:
               summary: Log time of raftlog and the clock of n2 differ by 1m 30s.
-              description: "`raftlog status` shows which clock is wrong; see `raftlog docs clocks`."
+              description: "`raftlog status` shows which clock is wrong; see `raftlog docs troubleshooting#clocks`."
 
   - name: a full disk, and one that fills up
     interval: 15s
@@ -139,7 +139,7 @@ tests:
           - exp_labels: {severity: warning, job: raftlog, instance: n2}
             exp_annotations:
               summary: The disk of n2 of raftlog has 64B left.
-              description: Free some space, or reduce the log retention; see `raftlog docs snapshots`.
+              description: Free some space, or reduce the log retention; see `raftlog docs troubleshooting#snapshots`.
       - {eval_time: 8m, alertname: RaftlogNodeImpaired, exp_alerts: []}
 
   - name: a slow follower, slow commits, many leaders, refused calls, an old certificate and a late archive

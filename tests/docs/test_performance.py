@@ -1,7 +1,8 @@
-"""Checks that the size limits in docs/formats.md equal the defaults in the code."""
+"""The limits in docs/performance.md and the buffers in ARCHITECTURE.md equal the defaults in the code."""
 
 import re
 
+from raftlog.cli.commands.docs import find_page
 from raftlog.core.settings import Settings
 from raftlog.machine import event
 from raftlog.machine.builtin.sessions import SessionLimits
@@ -10,7 +11,6 @@ from raftlog.node.limits import NodeLimits
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.storage.wal import SEGMENT_SIZE
 from raftlog.transport.limits import TransportLimits
-from tests.support import ROOT
 
 _SIZE = re.compile(r"(\d+) ([KM]iB)")
 
@@ -39,8 +39,8 @@ def test_the_documented_limits_equal_those_of_the_code() -> None:
         "unwritten events": (node.events,),
         "log segment": (SEGMENT_SIZE,),
     }
-    page = (ROOT / "docs/formats.md").read_text(encoding="utf-8")
+    page = find_page("performance").read("limits") + find_page("architecture").read("buffers")
     table = dict(re.findall(r"^\| ([^|]+?) \| ([^|]+?) \|", page, re.MULTILINE))
     for what, sizes in rows.items():
         stated = {int(number) << {"KiB": 10, "MiB": 20}[unit] for number, unit in _SIZE.findall(table[what])}
-        assert set(sizes) == stated, f"{what}: the code has {sizes}, docs/formats.md says {table[what]!r}"
+        assert set(sizes) == stated, f"{what}: the code has {sizes}, the manual says {table[what]!r}"
