@@ -16,7 +16,7 @@ MAX_WAIT_SECONDS = 10.0
 
 
 class RecordGroupStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of a group that stores partitions of spread topics (`raftlog docs spreading`)."""
+    """The state of a group that stores partitions of spread topics (`raftlog docs topics#spreading`)."""
 
     name: str
     leader: str | None
@@ -73,13 +73,13 @@ def record_group_warnings(groups: Iterable[RecordGroupStatus]) -> Iterator[str]:
             yield (
                 f"record group {group.name} has had no announced leader for {group.leaderless_seconds:,.0f} s, so "
                 f"Kafka clients cannot use its partitions: check that a majority of {nodes} runs, and that each "
-                "has a Kafka port (`raftlog docs spreading`)"
+                "has a Kafka port (`raftlog docs topics#spreading`)"
             )
         elif group.undelivered_seconds > MAX_WAIT_SECONDS:
             yield (
                 f"record group {group.name} has lacked instructions for {group.undelivered_seconds:,.0f} s, so its "
                 f"transactions and new topics wait: check the disks and the network of {nodes}, and that the "
-                f"leader of {group.machine} has a Kafka port (`raftlog docs spreading`)"
+                f"leader of {group.machine} has a Kafka port (`raftlog docs topics#spreading`)"
             )
 
 

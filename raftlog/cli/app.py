@@ -40,7 +40,7 @@ _COMMANDS_BY_TASK = {
         "kv": "Read and write the key-value store.",
         "sql": "Run SQL statements, or open an SQL shell.",
         "lock": "Run a command on one host at a time.",
-        "topics": "Produce, consume and manage Kafka-compatible topics.",
+        "topics": "Run and manage Kafka-compatible topics and connectors.",
     },
     "Set up a cluster": {
         "serve": "Run one node.",

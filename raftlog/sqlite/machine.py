@@ -63,11 +63,25 @@ class SqlMachine(Machine):
     once every member has the new class. A deployment that changes only methods needs no script.
     A migration is one transaction, even if it contains `begin` and `commit`. It can rebuild a table without
     `pragma foreign_keys = off`: the rows that reference the table are kept, and checked at the end. A node runs
-    migrations in a background thread, and stays in the cluster meanwhile.
+    migrations in a background thread, and stays in the cluster meanwhile. In a migration, put no comment between the
+    words `create` and `trigger`.
 
     All state must be in tables: a class with an annotated attribute is rejected. The database is a scratch file
     under `DIR/scratch`, with a page cache of 64 MiB, which a starting node rebuilds from its snapshot and log.
     SQLite's WAL keeps growing during a snapshot or a long query.
+
+    A node rejects the class if its SQLite lacks a feature, such as the JSON functions. With SQLite 3.36, the node
+    starts but warns that replicas can diverge.
+
+    A command that does not fit on the leader's disk is retried until the client's deadline, and then raises
+    `CallFailed`. A write needs space for the pages that it changes or deletes, and twice for the pages that it adds.
+    With over 256 MiB free, it must leave up to 64 MiB spare.
+
+    Slow queries outside a write transaction run in the background, and stop when their client has gone. Besides
+    `max_query_temp_bytes`, a query stops when its temporary files exceed 4 MiB and the disk is down to a sixteenth of
+    the space that was free at its start. Outside Linux, all disk space that disappears during the query counts.
+    The temporary files of your commands and migrations are not limited. A command that changes the schema or turns
+    foreign keys off gets 50 times `max_steps`, and may add twice the database's size on top of `max_growth`.
 
     These statements raise `sqlite3.OperationalError`, in addition to those that `raftlog docs sql` lists:
 
@@ -89,6 +103,8 @@ class SqlMachine(Machine):
     `self.db.defer_foreign_keys()` postpones foreign key checks to the end of the command.
     `self.db.suspend_foreign_keys()` also disables actions such as `on delete cascade`. So does the statement
     `pragma foreign_keys = off`, for the whole command or migration, which may then drop a referenced table for good.
+    Otherwise such a drop runs the actions, and the nodes log a warning. A command that rebuilds a table needs the
+    pragma if a referring key has `restrict` or no action, or if it writes to a referring table before the rename.
 
     Example:
         class Shop(SqlMachine):

@@ -48,12 +48,29 @@ class Changes:
     Each subscriber receives all changes at its own pace. For another database of the cluster, pass
     `client.machine("archive")`. `select max(position) from raftlog_changes` returns the newest position.
 
+    Recording starts when a name first subscribes to a table. To start earlier, call `Sql.follow` with the name and
+    the tables. The table `raftlog_subscribers` lists the subscribers and their positions, and `select count(*) from
+    raftlog_changes where layout` counts the changes that are still stored. You cannot follow virtual tables, tables
+    with more than 990 columns, or tables declared with `on conflict replace`. An updated row is limited to 8 MiB.
+
+    A subscriber that falls 50 million changes behind gets `ChangesLost`: call `Sql.unfollow`, reread the tables and
+    subscribe again. If no node answers within the deadline, the loop raises `CallFailed`, and you can start it again.
+
+    A cascade arrives before the change that caused it. To mirror a table, remove the key of `before` if you have it,
+    and then store `after`. `drop table` reports what its cascades change, but not its own rows, and the subscription
+    continues with the next table of that name.
+
+    Changes can be missing or stale if a `before update` or `before delete` trigger changes the row that fired it, or
+    if `raise(fail)` interrupts a cascade and you commit anyway. In the second case, a connector writes a new
+    snapshot.
+
     Following a table has these effects:
 
     - A change has the columns that its table had at the time.
     - `or replace` reports each row that it removes. In such a statement, triggers can fire recursively, as with
       SQLite's `recursive_triggers`. The same holds if a trigger's `or replace` can reach the table through further
-      triggers, and the table has a second unique key or a primary key with a collation.
+      triggers, and the table has a second unique key or a primary key with a collation. A trigger that updates its
+      own table then fails with `triggers nested too deep`, unless you restrict it with `update of` or `when`.
     - Triggers that replace rows of the table are rejected, because SQLite would not report the removed rows.
     - `Sql.load` with `replace=True` reports all old rows as deleted, and all new rows as inserted.
     - A command may run five times `max_steps`, so that it can still update a million rows. All other requests wait

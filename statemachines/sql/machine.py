@@ -128,6 +128,19 @@ class Rows(msgspec.Struct, array_like=True):
 class Sql(LinkedTables):
     """An SQLite database that is replicated on all nodes.
 
+    Foreign keys are on unless a client turns them off. `pragma default_foreign_keys` chooses for all clients that
+    choose nothing, and for a subclass's commands that drop a referenced table, but not for migrations. Set it to
+    `on`, `off` or `unset`, outside a transaction. Snapshots and backups keep the setting, but dumps and exported
+    files do not. Writes with foreign keys off are slower, because each has its own SQLite transaction.
+
+    A request cannot switch foreign keys halfway. If it needs both values, it runs no actions, and fails if that
+    breaks a reference or if `default_foreign_keys` is `off`. A drop whose actions change rows warns with the counts,
+    which omit the changes of triggers.
+
+    The leader first tries a costly write, which doubles its time there, and fails the request if the write exceeds
+    `max_query_temp_bytes`. A write is costly if it has `select` or `update ... from`, builds an index, or may fire a
+    trigger that has a `from` clause.
+
     Example:
         await client.call(Sql.execute, [Statement("create table people (name text)")])
         await client.call(Sql.execute, [Statement("insert into people values (?)", ["Ada"])])
@@ -145,6 +158,20 @@ class Sql(LinkedTables):
         the end, and no foreign key actions run. Dropping a table permanently does run actions such as `on delete
         cascade`, and reports them in `Rows.warnings`. After `pragma foreign_keys`, a drop acts as in SQLite,
         except that a table which a rename replaces never loses its referring rows.
+
+        The commit of a rebuild fails if the new table lacks a referenced key, or if you rename the original before
+        you drop it. In a driver's transaction, the rename fails if you have read the referring rows since the drop.
+        With foreign keys explicitly on, a key with `restrict` or no action also fails there, as in SQLite.
+
+        If a rebuild arrives in separate requests and you have chosen nothing, `drop table person` looks for the copy:
+
+        - A table with a name such as `person_new` or `_alembic_tmp_person`, the same values in half of its columns,
+          and every referenced key is the copy. The referring rows stay, and their references are broken until you
+          rename the copy.
+        - If another table was filled with `select ... from person`, the drop fails, deletes nothing, and asks for the
+          pragma. Child tables, virtual tables, summaries such as `count` or `sum`, and empty or single results with
+          other columns do not count.
+        - Otherwise the drop runs the actions, and warns. So turn foreign keys off for pandas' `if_exists="replace"`.
         """
         self._apply_foreign_key_pragmas(statements)
         return self._run(statements)

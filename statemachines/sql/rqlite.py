@@ -3,8 +3,23 @@
 A node that serves `Sql` adds `routes` to its HTTP port. `read_statements` parses rqlite's request format, and
 `as_result` writes its response format.
 
-These details differ from rqlite, in addition to those that `raftlog docs rqlite` lists:
+The parameters `timeout` (at most 60 seconds), `freshness`, `redirect`, `queue`, `wait`, `associative`, `blob_array`,
+`compress`, `pretty`, `raft_index` and `timings` are supported, and others are ignored. A second database is at
+`/machines/NAME/db/...`. Queries, backups and `/nodes` need the role `read`, and the other routes need `write`.
 
+With sqlalchemy-rqlite, SQLAlchemy 2.1 cannot read `DATE`, `TIME`, `TIMESTAMP` and `JSON` columns, but `DateTime`
+works. For reflection and Alembic, set `engine.dialect._get_server_version_info = lambda connection: (3, 40)` before
+you connect. pyrqlite's rollback undoes nothing, and only a unique key prevents its duplicates.
+
+These details differ from rqlite, in addition to those that `raftlog docs sql-drivers#rqlite` lists:
+
+- Statements of more than 1 MiB get status 413.
+- `?foreign_keys=on` or `off` chooses for one request. Unless you choose, dropping a table runs `on delete cascade`,
+  and the response lists the lost rows in `warnings`.
+- `ATTACH` and most pragmas that set a value are rejected. `BEGIN` and `COMMIT` work only in `/db/load`.
+- A queued write responds only after it is committed.
+- `/status` and `/readyz` are raftlog's own. The command line replaces `/boot`, `/remove`, `/snapshot`, `/reap` and
+  `/leader`.
 - If a statement of a transaction fails, the results before its `error` are empty, because nothing was changed.
 - A queued write that fails is reported in `results`.
 - A write that returns rows reports the types of its values, not those of its columns.

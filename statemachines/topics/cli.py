@@ -97,6 +97,9 @@ def list_topics(raftlog: Invocation, partitions: bool) -> None:
     Records are counted by their offsets, so the count includes transaction markers and records that compaction has
     removed. The size is that of one replica. Figures that depend on a record group which does not respond are
     `unknown`, or null in JSON.
+
+    To find records by the text of their keys or values, open the topic in the console. That search is case-sensitive,
+    returns only committed records, and scans up to 50 matches or 32 MiB per request.
     """
     with raftlog.connect(Topics) as client:
         views = sorted(client.call(Topics.topics), key=lambda view: view.name)
@@ -238,6 +241,9 @@ def transactions(raftlog: Invocation, id: str | None) -> None:
 
     On spread topics, an ended transaction blocks them until its record groups have followed. A warning names each
     record group with undelivered instructions.
+
+    A transaction that has been open for 10 seconds also appears in `raftlog status`, and in the metric
+    raftlog_open_transaction_seconds.
     """
     with raftlog.connect(Topics) as client:
         open_transactions = client.call(Topics.transactions, None if id is None else [id], only_open=True)

@@ -3,6 +3,12 @@
 A link is a connector between a topic and another state machine. `Links` is part of the state of `Topics`. The
 workers that move the data are in the package `links`.
 
+There can be 256 links, and they cannot form a cycle. They cannot use spread topics, and a topic that a link creates
+stays in the home. A second `topics` state machine cannot run links. The two ends may be placed on different
+nodes, and may move. A failed link retries at least every 10 seconds.
+
+To create a link from Python, pass a `TableLink`, `FillLink` or `EventsLink` to `Topics.add_link`.
+
 Terms:
 
 - A cursor is a link's position in its source.
@@ -53,6 +59,7 @@ class TableLink(_Link, frozen=True, kw_only=True, tag="table"):
 
     Besides the fields that `raftlog docs connectors` describes, a record's `source` can have:
 
+    - `position`, `txId`: the position increases with every change, and the changes of one transaction share a `txId`.
     - `ts_ms`: the commit time, which is also the record's timestamp. The outer `ts_ms` is when the link read it.
     - `row`: the number of a row in a snapshot. These rows share one `position`. A restore raises positions by 10^13.
     - `reason`: `missing` for a correction before a new snapshot, or `restore` for a correction after a restore.
@@ -70,6 +77,9 @@ class TableLink(_Link, frozen=True, kw_only=True, tag="table"):
     - A key stays in the partition that Kafka's Java producer would choose, even if the topic gains partitions. A
       new link uses all partitions, and first deletes the keys that move from their old partitions.
     - Text that is not UTF-8 becomes `{"base64": ...}` like a blob, and infinity becomes `{"real": "Infinity"}`.
+    - A replaced value becomes `__debezium_unavailable_value`. `raftlog topics links` counts such a change as
+      rejected, although it is delivered.
+    - Declare primary key columns `not null`, because SQLite otherwise lets several rows share a null key.
     - With `schemas`, each record has the schema of its own values: `int64`, `double`, `string` or `bytes` (a plain
       base64 string). A column that mixes types therefore changes its schema between records. Null has the column's
       declared type, and whole numbers in a `real` or `numeric` column are doubles.
@@ -78,6 +88,11 @@ class TableLink(_Link, frozen=True, kw_only=True, tag="table"):
     changes behind, and when a restore cannot be repaired. It first deletes each key that the topic has and the table
     lacks. A repair needs the retained changes (`keep_ms`, and at most 10 million), and cannot undo compacted records
     or more than 64 MiB. Renaming the table counts as dropping it: the link warns until the name exists again.
+
+    A topic receives the changes of one table, and the changes of different tables have no order. A snapshot must have
+    fewer than 50 million rows, including the changes made while it runs. Dropping the table writes a delete for every
+    key. To use partitions that were added to the topic, unlink and follow the table again. Consumers should then
+    track keys per partition, because the delete of a moved key can arrive last.
 
     If the topics were removed before their links, call `Sql.close_link_end` for each of `Sql.link_ends`.
 
@@ -106,6 +121,13 @@ class EventsLink(_Link, frozen=True, kw_only=True, tag="events"):
 
     The link stops if the leader lacks the next event, because the event has expired or the node was caught up from a
     snapshot. After `raftlog restore --without`, the events of the omitted commands stay in the topic, with a warning.
+
+    If the link has stopped at such a gap, use `raftlog transfer` to make a node that has the event the leader, or
+    recreate the link to skip the gap. For a placed source, the link asks all replicas.
+
+    Each record has the event's key, and its fields as JSON. A sharded source has a link for each shard, such as
+    `carts.events.0-of-4`, and all write to one topic. After a split, each link continues with the new shards that
+    have its keys, and the header `id` also names the shard's group.
     """
 
     events: tuple[str, ...] = ()
@@ -121,6 +143,11 @@ class FillLink(_Link, frozen=True, kw_only=True, tag="fill"):
 
     - The primary key comes from the row, or else from the record's key: a JSON object, or the plain or JSON value of a
       single column. In a table without a primary key, each record adds a row, unless its key is `{"rowid": ...}`.
+    - A tombstone's key is read in the way that matched the rows of earlier records. If keys have differed from their
+      rows' primary keys, a tombstone causes a warning, and is rejected if it deletes nothing.
+    - An `integer` column takes whole numbers and booleans, a `real` column takes numbers, and a `text` column takes
+      strings, arrays and objects. Except in a `real` column, a number is never silently rounded.
+    - Validating rows against a JSON Schema needs the extra `jsonschema` on the nodes.
     - Columns that a record lacks get their defaults. A column that is not `integer`, `real` or `text` takes any
       value, and `{"base64": ...}` as a blob. Numbers keep their digits: a column without a type stores a number as
       text if necessary, and a `decimal` column rejects a number that it would round, even in a string.
@@ -133,11 +160,23 @@ class FillLink(_Link, frozen=True, kw_only=True, tag="fill"):
     - With `create`, the table has no column types, and the key's fields are its primary key. If you drop that table,
       the next record makes the link fill it again from the start of the topic.
 
+    The link notices a dropped or replaced table when the next record arrives. Rebuild a copy in one transaction, so
+    that the link never sees it empty. Rows that you `delete` are not restored.
+
+    - If the table cannot be written, or is missing without `create`, the link stops instead of rejecting records.
+    - If an empty table replaces it, the link reads the topic again with `create` or if a `TableLink` writes the
+      topic, and otherwise warns.
+    - If the new table has fewer rows, the link continues with a warning. With at least as many rows, it continues
+      without comparing them.
+
     Copies of a table that another link follows:
 
     - Changes are applied in the source's order, even across partitions.
     - If the primary key changes, a table made by `create` is emptied, recreated and filled again. It keeps its
       indexes and triggers.
+    - A table that you created stops the link instead, until you recreate it, empty and with the new key. A change of
+      the key in Debezium's own source is not detected.
+    - In a table made by `create`, the source's dropped columns remain and hold nulls.
     - If a stale row holds a value that is unique in the source, the link deletes that row, and a later record
       restores it. The record is rejected instead if the index is partial or on an expression, or if the delete could
       cascade.

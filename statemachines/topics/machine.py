@@ -90,6 +90,8 @@ class Topics(Machine):
     - Compaction never changes offsets, and keeps keyless records from before the topic was compacted. Each node
       compacts separately, in a low-priority process that needs up to 150 MB, so nodes may have different old values.
     - An empty `cleanup.policy` keeps all records. `min.insync.replicas` may not exceed a majority of the nodes.
+    - `replication.factor` cannot exceed the number of brokers, and a higher `max.message.bytes` does not raise the
+      limit on a batch.
 
     Consumer groups:
 
@@ -97,6 +99,7 @@ class Topics(Machine):
     - A static member (`group.instance.id`) that restarts within its session keeps its partitions without a
       rebalance, unless its topics, their partition counts or the group's assignor have changed. It stays a member
       if it misses a rebalance.
+    - A group's offsets expire after 7 days without members.
 
     Transactions:
 
@@ -106,10 +109,20 @@ class Topics(Machine):
       with requests in flight and keeps its epoch.
     - The timeout starts with the first write, and excludes time without a leader.
     - A consumer that takes over a partition waits for offsets that are pending in an open transaction.
+    - The timeout is at most 15 minutes. The cluster remembers 100,000 transactional ids, and forgets an id after 7
+      days without a transaction.
+    - A new producer aborts the open transaction of its id, and fences the previous producer. A restore fences all
+      producers.
+    - After a leader change, aborting an empty transaction can fail with `INVALID_TXN_STATE`. Create a new producer.
+    - Aborted records and commit markers use up offsets, so consumers see gaps. A transaction covers only this state
+      machine.
 
     Connections:
 
     - A node uses at most half of its open file limit for connections.
+    - Connections count towards the node's limit on clients, and are closed after 10 idle minutes.
+    - `OAUTHBEARER` works like `PLAIN`, with the token as the bearer token. Without an access list, any password is
+      accepted.
     - A token that is unknown, or has no role here, gets `SASL_AUTHENTICATION_FAILED`. A client without a role is
       disconnected at its first request, or after 30 seconds. Removing a token closes its connections at their next
       request. SCRAM is impossible because the access list stores only a token's hash.
@@ -201,7 +214,22 @@ class Topics(Machine):
 
     @command(errors=[TopicsError])
     def configure(self, name: str, settings: dict[str, str | None]) -> None:
-        """Change settings of a topic. A value of None resets the setting to its default."""
+        """Change settings of a topic. A value of None resets the setting to its default.
+
+        Besides the settings that `raftlog docs topics#configure-retention` lists, these have an effect:
+
+        - `segment.ms`: the age at which the next write starts a new segment; 7 days by default.
+        - `min.cleanable.dirty.ratio`: the share of new data that triggers compaction; 0.5 by default.
+        - `min.compaction.lag.ms`: the age below which records are not compacted; 0 by default.
+        - `max.compaction.lag.ms`: the age at which compaction ignores the ratio; unlimited by default.
+
+        Kafka's tuning settings, such as `flush.ms` and `compression.type`, are accepted and have no effect. A setting
+        that raftlog cannot honour is rejected with `INVALID_CONFIG`.
+
+        The leader checks retention about every 30 seconds. A compacted topic rejects records without a key. A
+        consumer that takes longer than `delete.retention.ms` to read it may miss a deletion. If a partition cannot be
+        compacted, `raftlog status` names it, and the node retries after a minute.
+        """
         require_version_2(settings, self._active_version)
         self.may_configure(name, settings)
         topic = self._topics[name]
@@ -288,7 +316,20 @@ class Topics(Machine):
 
     @command(errors=[TopicsError])
     def append(self, context: Context, topic: str, partition: int, batch: bytes) -> int:
-        """Append a record batch in Kafka's format, and return the offset of its first record."""
+        """Append a record batch in Kafka's format, and return the offset of its first record.
+
+        The node verifies the checksum, the compression, every record's length, and the fields of the first record.
+
+        A partition remembers every idempotent producer for 15 minutes after its last batch, and its 1,000 most recent
+        producers forever. A forgotten producer's retry is appended again.
+
+        - A repetition of one of the producer's last five batches succeeds, with the original offset. An older batch
+          gets `DUPLICATE_SEQUENCE_NUMBER`, which clients report as success.
+        - A batch that leaves a gap, also after a restore, gets `OUT_OF_ORDER_SEQUENCE_NUMBER`.
+        - A batch that continues a forgotten sequence gets `NOT_ENOUGH_REPLICAS`. The client retries its oldest batch,
+          and the sequence resumes there. Earlier batches then get `INVALID_RECORD`.
+        - While the partition remembers 200,000 producers, a new producer gets `NOT_ENOUGH_REPLICAS`.
+        """
         log, topic_state = self._store.partition(topic, partition), self._topics[topic]
         self._store.check_size(topic, batch, context.level)
         segment_ms = topic_state.segment_ms if self._active_version >= 2 else None
@@ -303,7 +344,16 @@ class Topics(Machine):
 
     @command(errors=[TopicsError])
     def delete_records(self, topic: str, partition: int, before: int) -> int:
-        """Delete a partition's records before an offset (-1 for all), and return the new start offset."""
+        """Delete a partition's records before an offset (-1 for all), and return the new start offset.
+
+        Later snapshots contain no byte of these records, nor of records that retention has removed. Each request
+        rewrites up to 8 MiB per partition.
+
+        This command ignores `cleanup.policy`, but Kafka's DeleteRecords gets `POLICY_VIOLATION` for a topic that is
+        only compacted. To use that request anyway, set the policy to `compact,delete`, with `retention.ms` and
+        `retention.bytes` of -1. To erase a single key, write a tombstone, lower `max.compaction.lag.ms`, and write
+        another record after that time.
+        """
         return self._store.delete_records(topic, partition, before)
 
     @query(errors=[TopicsError])
@@ -350,7 +400,13 @@ class Topics(Machine):
 
     @command
     def stamp_log(self) -> None:
-        """Record the time in the log, so that idle time counts towards all ages. Needs feature level 10."""
+        """Record the time in the log, so that idle time counts towards all ages. Needs feature level 10.
+
+        Retention, compaction, transaction timeouts and the expiry of offsets and producers use log time, without the
+        time in which there was no leader. The leader of an idle log sends this command once a minute, and up to once
+        a second while a limit below 20 minutes is pending. A leader change extends a limit by at most that interval,
+        plus the election.
+        """
 
     @query
     def has_expired(self, now: int) -> bool:
@@ -518,6 +574,9 @@ class Topics(Machine):
 
         A new outbox begins above `applied`: a restored record group may be ahead of both the home and the clock.
         Only nodes should call this.
+
+        After a restore without a consistent cut, record groups also adopt the home's list of topics and abort their
+        open transactions.
         """
         if self._active_version < 3 or log < 1:
             raise TopicsError(
@@ -554,14 +613,33 @@ class Topics(Machine):
 
     @command
     def begin_checkpoint(self, context: Context) -> tuple[int, list[int]]:
-        """Have all groups take matching snapshots for a backup (`HasCheckpoints`). Only nodes should call this."""
+        """Have all groups take matching snapshots for a backup (`HasCheckpoints`). Only nodes should call this.
+
+        Producers and transactions continue meanwhile. If all replicas of a group lose their snapshots, the backup
+        starts over. Like the other commands that coordinate record groups, this command needs the role `admin`.
+        """
         if self._outboxes.checkpoint.entry != context.index:  # an entry has only one snapshot
             self._outboxes.begin_checkpoint(CheckpointAt(self._ids.generate(context), context.index))
         return self._outboxes.checkpoint.id, sorted(self._outboxes.by_log)
 
     @query
     def record_groups(self) -> dict[int, RecordGroupView]:
-        """Return the leader and the progress of each record group, by its number."""
+        """Return the leader and the progress of each record group, by its number.
+
+        A partition of a spread topic is in a record group, so `append` and `read` reject it, and a subclass of
+        `Topics` does not see its records. Call the group instead: see `statemachines.topics.record_group`.
+
+        While a record group has no leader, deleting or configuring its topics times out, and takes effect when the
+        group is back. New partitions avoid that group. With 100,000 undelivered instructions, the home rejects new
+        partitions, settings and transactions for the group. Kafka's admin tools show a transaction with undelivered
+        instructions as `PrepareCommit` or `PrepareAbort`. All records of a transaction are visible once its commit
+        has returned. Before that, a reader may see them in one partition first.
+
+        A node can serve a record group if it has a Kafka port, and if it and the home's leader reach each other. A
+        leader that cannot serve hands over to a voter that can, whatever their priorities, so partitions work again
+        about ten seconds after a network link breaks. Leadership returns to the preferred node once that node has
+        been able to serve for ten election timeouts.
+        """
         return {log: self._outboxes.by_log[log].view() for log in sorted(self._outboxes.by_log)}
 
     @query
@@ -710,6 +788,10 @@ class Topics(Machine):
         """Set the offsets of a consumer group without members, by partition: all of them, or none.
 
         `born` is the topic's `TopicView.born`, which spares a newer topic of the same name.
+
+        The console sends this command after a preview, for the earliest or latest offset, a time or a number. Stop
+        the consumers first, including those that assign partitions themselves and so are not members. You need the
+        role `write` for the group.
         """
         self._check_born(topic, born)
         if self.phase(group) is not Phase.EMPTY:

@@ -67,7 +67,7 @@ class TopicStore:
         self.check_listed(topic, partition)
         reason = (
             f"partition {partition} of {topic!r} is in record group {self.topics[topic].logs[partition]}: "
-            "use a Kafka client, or call that group (`raftlog docs spreading`)"
+            "use a Kafka client, or call that group (`raftlog docs topics#spreading`)"
         )
         raise TopicsError(Code.NOT_LEADER_OR_FOLLOWER, reason)
 

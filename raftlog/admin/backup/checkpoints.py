@@ -129,5 +129,5 @@ def uncut_warning(cause: str) -> str:
     """Return the warning that a state machine and its attached groups may not match."""
     return (
         f"{cause}, so there is no consistent cut: transactions across these groups may be torn. "
-        "See `raftlog docs backup#spread-topics`"
+        "See `raftlog docs topics#backups`"
     )

@@ -206,7 +206,12 @@ def export_command(invocation: Invocation, backup: Path, file: Path, machine: st
 @json_option
 @click.pass_obj
 def import_command(invocation: Invocation, file: Path, backup: Path, machine: str) -> None:
-    """Convert the SQLite file DATABASE to a backup, from which `raftlog restore` can create a cluster."""
+    """Convert the SQLite file DATABASE to a backup, from which `raftlog restore` can create a cluster.
+
+    If your own class will serve the database, pass --machine module:Class here and to `raftlog restore`. The import
+    then runs the class's migrations, so first set the file's `user_version` to the number of migrations that it
+    already contains.
+    """
     machine_class = find_machine(machine)
     if not issubclass(machine_class, SqlMachine):
         raise click.UsageError(f"{machine} keeps no SQLite database")

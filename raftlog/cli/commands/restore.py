@@ -139,7 +139,7 @@ def command(
     From an archive, all state machines are restored to the same log time. If one end of a connector is then ahead
     of its source, that end is moved back. At "latest" it moves back by at most 2 seconds; beyond that, the command
     prints a warning. Your own classes can take part with `consistency_check` and `after_undo`.
-    The groups of spread topics are matched too: see `raftlog docs backup#spread-topics`.
+    The groups of spread topics are matched too: see `raftlog docs topics#backups`.
     """
     targets = [target for target in (data_dir, directory, archive_options["to"]) if target is not None]
     if len(targets) != 1:

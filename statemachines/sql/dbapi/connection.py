@@ -124,7 +124,32 @@ def _unsupported(name: str, advice: str) -> Callable[..., NoReturn]:
 class Connection:
     """A connection to a cluster that serves `statemachines.sql:Sql`.
 
-    Threads that share a connection also share its transaction.
+    One transaction at a time holds the write lock. Autocommit writes, `raftlog sql`, the console, rqlite's API,
+    connectors, `Sql.execute` and the commit of `begin concurrent` wait for the lock too, but not for each other. If
+    their timeout expires first, all except the driver report an unknown outcome. `pragma busy_timeout` also limits
+    the wait. Closing the connection or ending its process frees the lock at once, unless a forked child keeps the
+    socket open. A client that reaches only a follower needs one more write per transaction to get the lock.
+
+    A read-only transaction reads one of the 100 most recently used states, which may have up to 1 GiB of changes. If
+    its state was dropped, the transaction continues only if its earlier results are unchanged.
+
+    The connection differs from `sqlite3.Connection` in these ways:
+
+    - `database` names a cluster. A malformed address raises `ValueError`, and an unreachable cluster raises
+      `OperationalError`.
+    - With `uri=True`, `file:DIRECTORY` works, but `mode=ro` is rejected.
+    - `timeout` defaults to 30 seconds and limits every request. With 0, only the wait for the write lock is 0.
+    - `check_same_thread` defaults to False. Threads that share a connection share its transaction.
+    - Factories must derive from `dbapi.Connection` and `dbapi.Cursor`, which do not subclass the `sqlite3` classes.
+    - `autocommit=False` also begins a new transaction after the statements `commit` and `rollback`.
+    - `in_transaction` is False on a closed connection, instead of raising an error.
+    - `iterdump`, `serialize` and `backup` copy the database into memory and renumber implicit rowids.
+    - The target of `backup` must be an `sqlite3` connection.
+    - `set_trace_callback` reports placeholders instead of values, and omits implicit `BEGIN` and `COMMIT`.
+    - Registered functions and collations never run.
+    - `set_authorizer`, `set_progress_handler`, `interrupt`, `setlimit`, `blobopen` and `deserialize` raise
+      `NotSupportedError`.
+    - `load_extension`, `enable_load_extension`, `getconfig` and `setconfig` do not exist.
 
     Example:
         with connect("10.0.0.1:7001") as connection:  # commits at the end of the block
@@ -293,6 +318,15 @@ class Connection:
     def commit(self) -> None:
         """Commit the open transaction, if there is one.
 
+        If `timeout` expires or an exception such as `KeyboardInterrupt` interrupts the commit, its outcome is
+        unknown. Call `commit` again: the nodes recognize their last 10,000 transactions, so a success means that
+        yours was applied exactly once. After a failure, the outcome stays unknown. Statements fail until a commit
+        succeeds or you call `rollback`. Cancelling an async task does not stop a commit that was sent.
+
+        The write lock passes on as soon as the leader has the commit, so many commits share one sync. A transaction
+        that changes the schema, turns off foreign keys, runs hundreds of statements or has a `limit_factor` keeps the
+        lock until it is applied.
+
         Raises:
             Conflict: another transaction changed data that this transaction had read. Nothing was committed;
                 `run_transaction` retries in this case.
@@ -343,6 +377,10 @@ class Connection:
 
         `raftlog.SqlFunction` installs a function on the nodes. The name of a function that is built into SQLite
         causes a `RuntimeWarning`.
+
+        The functions that raftlog adds replace yours without a warning: Django's functions, `regexp`, `percentile`,
+        `uuid4`, `date_part` and `date_trunc`. sqlite-utils' `convert` and FTS4 ranking need their functions on the
+        nodes.
         """
         self.check()
         self._functions.register("function", name, func)

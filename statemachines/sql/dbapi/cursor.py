@@ -52,6 +52,21 @@ class CursorConnection(Protocol):
 class Cursor:
     """A DB-API cursor. `execute` transfers all rows of the result, so fetching sends no requests.
 
+    Parameters and results differ from `sqlite3` in these ways:
+
+    - Parameters may also be any `Mapping`, a sequence for named placeholders, or a non-contiguous buffer.
+    - If both a parameter and the SQL are invalid, the error reports the parameter.
+    - `execute` fetches all rows, so it also raises errors from later rows.
+    - `fetchmany(0)` returns no rows.
+    - Invalid UTF-8 text cannot be fetched with any `text_factory`. Select `cast(x as blob)` instead.
+    - Outside a transaction, `executemany` batches rows, so `or rollback` also undoes the batch's earlier rows.
+    - `executemany` with `returning` sets `rowcount`, but not `description`.
+    - `executescript` rejects placeholders instead of binding null.
+    - `total_changes` omits rows changed by triggers, foreign key actions or failed statements.
+    - `total_changes` counts only the last parameter row if an `executemany` statement starts with `with`.
+    - `lastrowid` may ignore the rows that a failed statement inserted.
+    - `lastrowid` may become 0 after an insert into a `without rowid` table.
+
     Example:
         for name, age in connection.cursor().execute("select name, age from people"):
             print(name, age)

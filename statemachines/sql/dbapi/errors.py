@@ -14,6 +14,23 @@ class Conflict(sqlite3.OperationalError):
     """A transaction failed without effect, because another transaction changed data that it had read.
 
     Retry the whole transaction, for example with `run_transaction`.
+
+    Validation covers the rows that the transaction read, their order, and the cause of each error. Rows, errors and a
+    `rowcount` of 0 always come from committed data. A positive `rowcount` and the ids of new rows can depend on a
+    commit that is still being replicated. If they turn out to be wrong, `commit` raises this error. So does
+    `rollback`, except while your program handles an exception, after a failed request, and with
+    `create_async_engine`.
+
+    After `begin immediate`, a conflict is possible only in these cases:
+
+    - Your transaction loses the lock, because it idles for 5 seconds while others wait, or keeps them waiting for 60
+      seconds. If all others give up within 5 seconds, it may idle for 15.
+    - The leader changes, and your transaction does not continue within 0.6 seconds of the election. New writers wait
+      that long.
+    - Your client's network connection breaks.
+    - You continue after a commit has failed on a deferred foreign key. The lock has passed on by then.
+    - A connector or a unary gRPC call without a session has waited for 4.5 election timeouts at a follower, and goes
+      ahead.
     """
 
     def __init__(self, reason: str) -> None:

@@ -27,7 +27,7 @@ class RegisteredFunctions:
         self._names.add(key)
         if key[1] in _builtin_names(kind):
             warnings.warn(
-                f"the nodes run SQLite's built-in {kind} {name}, not yours: see `raftlog docs sql-programs`",
+                f"the nodes run SQLite's built-in {kind} {name}, not yours: see `raftlog docs sql-drivers#functions`",
                 RuntimeWarning,
                 stacklevel=3,
             )
@@ -41,7 +41,7 @@ class RegisteredFunctions:
             "store a sort key in a column"
             if missing[1] == "collation"
             else f'serve a subclass of Sql with `sql_functions = [SqlFunction("{missing[2]}", function, since=2)]`, '
-            "see `raftlog docs sql-programs`"
+            "see `raftlog docs sql-drivers#functions`"
         )
         error.args = (f"{error}; SQL runs on the nodes, which cannot call code in this process: {advice}",)
 

@@ -31,6 +31,15 @@ def spread(raftlog: Invocation, shards: int, replicas: int | None) -> None:
     Existing topics stay where they are, and record groups cannot be removed again. Every node must serve Kafka
     clients. The command needs the admin role, and repeating it changes nothing.
 
+    Repeat it with more --shards to add groups for later partitions. The topics state machine must be on all nodes. A
+    topic's replication.factor cannot exceed --replicas, and with fewer than 3 replicas, one broken network link can
+    stop a group's partitions.
+
+    In an archive, each record group has its own log, such as `topics.2`. Listing, leaving out and forgetting `topics`
+    include these logs, but queries, searches and replays use a record group only if you name it. A restore moves each
+    group to the nearest state that matches `topics`, unless its moment names a command of that group. --without
+    cannot bring back records that a group has deleted.
+
     Exit code 1: nothing was changed; 3: the groups do not all serve yet, so repeat the command.
     """
     with raftlog.connect(Topics) as client:

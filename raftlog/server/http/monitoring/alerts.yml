@@ -329,7 +329,7 @@ groups:
           severity: warning
         annotations:
           summary: "The record group {{ $labels.name }} of {{ $labels.job }} lacks its instructions or a leader."
-          description: "Kafka clients wait for its partitions. `raftlog status` says what to check; see `raftlog docs spreading`."
+          description: "Kafka clients wait for its partitions. `raftlog status` says what to check; see `raftlog docs topics#spreading`."
 
       - alert: RaftlogInternalErrors
         expr: sum by (job, instance) (increase(raftlog_internal_errors_total[15m])) > 0
