@@ -1,15 +1,16 @@
-"""Runs the examples of docs/change-data-capture.md on a simulated cluster of three nodes."""
+"""Runs the example of docs/sql.md#change-data-capture on a simulated cluster of three nodes."""
 
 import asyncio
 
 import pytest
 
 from statemachines.sql import Sql, Statement
-from tests.docs.pages import run_blocks
+from tests.docs.pages import blocks
 from tests.support.cluster import SimulatedCluster, client_of, cluster_test
 from tests.support.polling import until
 
-PAGE = run_blocks("docs/change-data-capture.md", 2)
+PAGE = {}
+exec(*blocks("sql#change-data-capture", "python"), PAGE)  # noqa: S102 - our own page
 
 
 @pytest.mark.medium

@@ -1,4 +1,4 @@
-"""Runs the examples of docs/django.md as a project, whose tests must leave its database alone."""
+"""Runs the examples of docs/sql-drivers.md#django as a project, whose tests must leave its database alone."""
 
 import os
 import subprocess
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import python_blocks
+from tests.docs.pages import blocks
 from tests.support.processes import initialise_cluster, running_node
 
 SETTINGS = """
@@ -76,7 +76,7 @@ assert Entry.objects.count() == 2, "rebuilding a table keeps the rows that refer
 @pytest.mark.medium
 @pytest.mark.real
 def test_the_examples_run_as_a_project(tmp_path: Path) -> None:
-    settings, example = python_blocks("docs/django.md")
+    settings, example = blocks("sql-drivers#django", "python")
     shop = tmp_path / "shop"
     shop.mkdir()
     (shop / "__init__.py").touch()

@@ -1,4 +1,4 @@
-"""Runs the requests of docs/rqlite.md, and the routes of docs/front-ends.md, whose node must survive their bugs."""
+"""Runs the manual's rqlite requests, and the routes of docs/front-ends.md, whose node must survive their bugs."""
 
 import shutil
 
@@ -25,7 +25,7 @@ def routes(machine):
 @pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
 def test_the_requests_get_the_documented_responses(tmp_path):
-    assert follow("docs/rqlite.md", tmp_path, ["send-statements"]) == 1
+    assert follow("docs/sql-drivers.md", tmp_path, ["rqlite"]) == 1
 
 
 @pytest.mark.medium

@@ -1,4 +1,4 @@
-"""Follows the shell commands of docs/topics.md, docs/spreading.md and docs/connectors.md.
+"""Follows the shell commands of docs/topics.md and docs/connectors.md.
 
 The Python clients of docs/topics.md run in tests/statemachines/topics/kafka/test_clients.py.
 """
@@ -31,7 +31,7 @@ def test_a_consumer_group_reads_what_kcat_wrote(tmp_path: Path) -> None:
 
 
 def test_spread_topics_return_what_kcat_wrote(tmp_path: Path) -> None:
-    assert follow(str(with_free_ports("spreading.md", tmp_path)), tmp_path) == 1
+    assert follow(str(with_free_ports("topics.md", tmp_path)), tmp_path, ["spreading"]) == 1
 
 
 def test_connectors_copy_a_table_through_a_topic(tmp_path: Path) -> None:

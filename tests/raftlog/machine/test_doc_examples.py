@@ -13,7 +13,7 @@ from tests.docs.pages import python_blocks
 @pytest.mark.medium
 @pytest.mark.parametrize(
     "page, blocks_there, tests_there",
-    [("state-machines", 8, 3), ("sql", 5, 4), ("tables", 6, 5), ("timers", 2, 2)],
+    [("state-machines", 8, 3), ("sql", 6, 4), ("tables", 6, 5), ("timers", 2, 2)],
 )
 def test_every_block_runs(
     page: str, blocks_there: int, tests_there: int, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch

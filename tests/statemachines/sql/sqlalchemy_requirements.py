@@ -12,7 +12,7 @@ UNSUPPORTED = (
     "temp_table_reflection",
     "has_temp_table",
 )
-"""The features that need `attach` or temporary tables, which docs/sql-drivers.md lists as rejected."""
+"""The features that need `attach` or temporary tables, which `help(dbapi)` lists as rejected."""
 
 NOT_IN_SQLITE = (
     "implicitly_named_constraints",

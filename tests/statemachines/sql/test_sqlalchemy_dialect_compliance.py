@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from statemachines.sql import dbapi
 from tests.support import ROOT
 
 PROJECT = {
@@ -34,7 +35,7 @@ EXCLUSIONS = {
     # The tables refer to a column that is not unique, which SQLite accepts only while foreign keys are off.
     r"UnicodeSchemaTest\..*foreign key mismatch": "Foreign keys are on by default",
 }
-"""Patterns of the expected failures, each with the sentence of docs/sql-drivers.md that explains the failure."""
+"""Patterns of the expected failures, each with the sentence of `help(dbapi)` that explains the failure."""
 
 
 def run_suite(folder: Path, url: str) -> dict[str, str]:
@@ -82,5 +83,4 @@ def test_the_dialect_passes_every_test_that_sqlite_passes(raft_cluster, tmp_path
 
 
 def test_the_exclusions_are_documented():
-    page = (ROOT / "docs/sql-drivers.md").read_text()
-    assert [sentence for sentence in EXCLUSIONS.values() if sentence not in page] == []
+    assert [sentence for sentence in EXCLUSIONS.values() if sentence not in dbapi.__doc__] == []

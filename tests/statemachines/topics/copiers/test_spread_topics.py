@@ -57,7 +57,7 @@ def test_each_record_is_copied_once_and_in_order(command, raft_cluster, tmp_path
         (leader_killed, "topics"),
         (leader_killed, "topics.3"),
     ]
-    # kafka-python can raise or hang when a node dies: see `raftlog docs kafka-protocol`.
+    # kafka-python can raise or hang when a node dies: see `help(statemachines.topics)`.
     max_restarts = 2 * len(faults) if "kafka" in command else 0
     with (
         closing(Target(brokers)) as target,

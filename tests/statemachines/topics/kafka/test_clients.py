@@ -9,7 +9,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.docs.pages import python_blocks
+from tests.docs.pages import blocks, python_blocks
 from tests.jepsen_like.user.pytest_subprocess import run_pytest
 from tests.statemachines.topics.raw_client import Connection
 from tests.support.polling import wait_until
@@ -23,16 +23,12 @@ SETTINGS = {"cleanup.policy": "compact", "segment.bytes": str(1 << 20)}
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "page, number, printed",
-    [
-        ("topics", 0, "b'one coffee'\n"),
-        ("topics", 1, "{b'coffee': b'3.20'}\n"),
-        ("kafka-transactions", 0, "b'coffee'\n"),
-    ],
+    "section, printed",
+    [("produce-and-consume-in-python", "b'one coffee'\n"), ("transactions", "b'coffee'\n")],
 )
-def test_the_examples_of_the_manual_print_the_documented_output(addresses, capsys, page, number, printed):
+def test_the_examples_of_the_manual_print_the_documented_output(addresses, capsys, section, printed):
     pytest.importorskip("confluent_kafka", reason="needs confluent-kafka")
-    example = python_blocks(f"docs/{page}.md")[number]
+    (example,) = blocks(f"topics#{section}", "python")
     split_list = "127.0.0.1:9092,127.0.0.1:9093,127.0.0.1:9094"
     assert split_list in example
     exec(example.replace(split_list, ",".join(addresses)), {})  # noqa: S102 - it is ours

@@ -138,6 +138,6 @@ def test_messages_are_as_kafka_defines_them(key):
 
 
 def test_the_manual_has_the_versions_of_every_request():
-    manual = (ROOT / "docs/kafka-protocol.md").read_text()
+    manual = (ROOT / "docs/topics.md").read_text()
     answered = {f"{api.name} {api.first}-{api.last}" for api in APIS.values() if api.name not in REFUSED}
     assert set(re.findall(r"[A-Z]\w+ \d+-\d+", manual)) == answered
