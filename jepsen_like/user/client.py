@@ -130,6 +130,8 @@ class SimulatedClient:
 
         The shards run the call at different instants, so the call is not linearizable.
 
+        A plain `call` that fits no single shard fails the test, unless the workload catches its `CallFailed`.
+
         Example:
             carts = sum(await client.call_all_shards(Carts.count))
         """

@@ -91,7 +91,10 @@ class SimulatedCluster(ClusterFaults[SimulatedFault]):
         return machines_of(self._world, self._group(None))
 
     def replicas(self, shard: int) -> dict[str, Any]:
-        """Return the state machines of one shard on the running nodes, like `machines`."""
+        """Return the state machines of one shard on the running nodes, like `machines`.
+
+        With shards, use this method instead of `machines`, and `await cluster.leader(shard=0)` instead of "leader".
+        """
         return machines_of(self._world, self._group(shard))
 
     def _group(self, shard: int | None) -> GroupId:
@@ -157,6 +160,9 @@ class SimulatedCluster(ClusterFaults[SimulatedFault]):
         """Split the state machine into a multiple of its shards, and wait until the split has finished.
 
         The mark needs `shards=1` or more. Run the split as a task to make calls and inject faults meanwhile.
+
+        All checks continue across the split, as with `split_to` of `simulate`. The check `split` fails if the class
+        rejects its state, or if the dry run finds a wrong division of a parent's last state.
         """
         run, workload = self._run, self._run.user_workload
         if workload.shards != workload.code.shards and not run.is_split_into(workload.shards):

@@ -33,7 +33,10 @@ def describe_tolerance(spare: int | None, views: Sequence[GroupView] = ()) -> st
     """Put `Redundancy.spare` into words, for a cluster in which some member is down."""
     if any(view.listed.replicas for view in views) and views[0].has_quorum:
         if spare is None:
-            return "Some state machines or shards have stopped. Start their nodes, or see `raftlog docs lost-quorum`."
+            return (
+                "Some state machines or shards have stopped. Start their nodes, or see "
+                "`raftlog docs sharding#a-lost-shard`."
+            )
         return f"{spare or 'No'} more node{'s' * (spare != 1)} may fail without stopping some state machine or shard."
     if spare is None:
         return _CATCHING_UP if views and views[0].has_quorum else _WITHOUT_QUORUM

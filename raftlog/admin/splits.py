@@ -136,6 +136,16 @@ async def split_machine(
     The call is idempotent: a repeated call waits for the same split. Findings and warnings are logged, and do not
     stop the split: to decide on them, call `plan_split` and then `run_split`.
 
+    Each child begins with all of its parent's sessions and idempotency keys, until they expire. The plan warns if
+    that makes a parent grow by more than 64 MiB. A retry of a command whose keys no longer fit one shard gets the
+    result from before the split, or is rejected if there is none.
+
+    The empty parents are repaired and drained like any shard, but `raftlog may-stop` and readiness do not count
+    them. A parent without a majority causes a warning, and blocks no backup, archive, drain or change of members.
+    If half of its nodes have left the cluster, all parents of its split are removed after 60 election timeouts, or
+    once archives have what is left. The cluster's first state machine cannot be removed after its split, and its
+    earlier events stay on all nodes.
+
     Args:
         replicas: the number of nodes for each shard, if the state machine is not placed yet. By default, the
             shards tolerate as many failures as the cluster: 5 replicas with five voters, and at least 3.
@@ -166,6 +176,25 @@ async def begin_trial(members: Members, name: str, shards: int, *, timeout: floa
 
     `plan_split` returns the findings, and `end_trial` ends the trial. The call is idempotent, and raises like
     `split_machine`. Nodes that do not respond are in the result's `failures`.
+
+    Each finding has one of these kinds, which say what would happen after the split:
+
+    - `rejected`: the call fails, for example because its keys are in several shards.
+    - `no_key`: the call needs a key or a choice of shards.
+    - `other_shard`: the call misses an entry of a `ByKey` attribute or of a `KeyValue` base class, or stores an
+      entry where other calls do not find it.
+    - `all_entries`: a loop over a `ByKey` attribute sees only one shard's entries. A table's `range` is accepted
+      within one first part, such as `prefix=(user,)`, or within one `{tag}`.
+    - `timer`: the command sets a timer for another shard's key, or fails to cancel or replace a timer there.
+    - `copied`: the command changes only one shard's copy of a `Copied` attribute.
+    - `result`: the call returns something else, apart from order. Only this kind covers state that `keep_keys`
+      divides. Correct the other findings first, because they may be the cause.
+    - `varies`, `feature`: a ready-made method or a feature in use changes its meaning.
+    - `unchecked`: the trial could not keep up or divide the state, or a command failed only on the copy.
+
+    Each node repeats the calls on a whole and a divided copy of the state, unless those could fill 80 % of its
+    memory. Counts include retries, and a crash loses their last 10 seconds. A node that forwards an HTTP or unary
+    call appears as its client. A dry run or a trial's copy must end within about ten minutes for each parent.
 
     Example:
         await begin_trial(members, "carts", 12)

@@ -245,6 +245,15 @@ class Client(Calls):
         those of the old shards, so that a key's shard number selects its view. With `serving`, new shards that have
         started replace their parents instead, so that each view accepts calls without a key.
 
+        The views share one connection per node. With `follow=False`, a client can use only the replicas on the
+        nodes that you name, and its subscriptions wait while those are standbys.
+
+        After a split, a client that may own something in a new shard, and has not reached it for nine tenths of
+        `session_ttl`, holds back its commands to that shard's siblings. If the shard stays silent for five more
+        seconds while others respond, one `SessionLost` follows, and then commands continue. A session that a full
+        session table has evicted is noticed within a quarter of the TTL. Until the client notices a loss and closes
+        its other sessions, what is bound to those may remain.
+
         Raises:
             CallFailed: the cluster has no such state machine, or cannot be reached.
 
@@ -392,6 +401,9 @@ class Client(Calls):
         """Return whether a position that this client has received continues the events of an earlier position.
 
         A split changes `Position.history` although the events continue. A restore or a replacement breaks them off.
+
+        A plain index stays a valid start if the state machine had no shards at that index. A subscription to one
+        named shard does not follow a split: it raises `SubscriptionRefused` after that shard's last event.
 
         Example:
             _, now = await client.call_with_position(Shop.stock)

@@ -260,6 +260,10 @@ class Calls:
         shards, and may have taken effect in others, raises `CallUnknown`. During a split, each key's group runs
         the call once, and the list has results of both old and new shards.
 
+        Over HTTP, `all-shards` returns the same list as `result`. If it fails in any shard, `fields.shards` has
+        each shard's response. A command that may have run in some shards gets a 504: repeat it with its
+        `Idempotency-Key`.
+
         Example:
             carts = sum(await client.call_all_shards(Carts.count))
         """

@@ -188,6 +188,11 @@ class Subscription(Generic[E]):
         """The merged shards that have had no reachable replica with a leader for 10 s.
 
         The other shards' events keep arriving. The events of these shards follow, without a gap, when they recover.
+
+        Meanwhile `Compacted.first` covers only the other shards, and a live copy's `staleness` grows. An HTTP
+        stream ends instead; when resumed, it delivers the other shards' events, and ends again. A key-value store's
+        events from before a split wait while any of their new shards is down, because only that shard knows of
+        erased values.
         """
         return self._shards.unavailable if self._shards and not self.closed else ()
 

@@ -42,6 +42,13 @@ class Owns:
 
     `keep_keys` must be deterministic. It may run several times, each time on a smaller copy.
 
+    The method runs after the marks `ByKey` and `Copied`, and does not cover attributes that a subclass adds. It can
+    raise `NotDivisible` with advice for the operator. A class with an unmarked attribute and no such method cannot
+    be split.
+
+    Delete a table's rows in a loop over the table, because a comprehension would load them into memory. There is no
+    limit on these changes, but they are several times slower than `ByKey`, and calls wait meanwhile.
+
     Example:
         def keep_keys(self, owns: Owns) -> None:
             self.orders = {id: order for id, order in self.orders.items() if owns(order.user)}

@@ -99,7 +99,13 @@ class Position(msgspec.Struct, frozen=True, order=True, array_like=True, dict=Tr
 
     @property
     def shards(self) -> "tuple[Position, ...]":
-        """The position in each shard's stream. Empty for a position in a single stream."""
+        """The position in each shard's stream. Empty for a position in a single stream.
+
+        With hundreds of shards, the text can exceed HTTP's header limit of 8 KB: stream each shard separately then.
+        `call_with_position` with a key returns a position for subscribing to that one shard.
+
+        A subscription has one connection to each node that it needs, so a node with all shards is enough.
+        """
         shards: tuple[Position, ...] = vars(self).get("shards", ())
         return shards
 

@@ -1,6 +1,6 @@
 """The hash from a key to its shard, and `ShardRule`, which finds the keys among a call's arguments.
 
-The hash is a stored format: it decides where existing data is, so no release may change it (`raftlog docs sharding`).
+The hash is a stored format: it decides where existing data is, so no release may change it.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -40,11 +40,36 @@ _SCALARS = shapes.StrType, shapes.BytesType, shapes.IntType, shapes.UUIDType
 
 
 class NotShardable(ValueError):
-    """A call belongs to no single shard. The message says why, and what to do."""
+    """A call belongs to no single shard. The message says why, and what to do.
+
+    Raise this error in a `shard_by` function to reject a call. Over HTTP, the caller gets status 400.
+    """
 
 
 def shard_of_key(key: ShardKey, shards: int) -> int:
     """Return the shard of a key, from 0 to `shards - 1`. Keys with the same `{tag}` share a shard.
+
+    The shard of a key is the same in every release and language:
+
+    - Convert the key to bytes: text as UTF-8, an integer in decimal, a UUID in lower case with hyphens, and an enum
+      as its value. So `42` and `"42"` share a shard.
+    - If there is at least one byte between the first `{` and the next `}`, keep only those bytes.
+    - Take the unsigned XXH64 with seed 0, modulo the number of shards.
+
+    Test another implementation with these keys, their hashes, and their shards of 12:
+
+        ""              ef46db3751d8e999  9
+        "ada"           d36c3934091206d0  0
+        "cart/{ada}/1"  d36c3934091206d0  0
+        "{}{ada}"       85f24f7f1cdbc696  6
+        "Zoë"           577dd6bec83ca1d1  1
+        42              6de6f5d076d742b9  5
+        -1              3d62c7c8a7a6e2d8  4
+
+    A deployment may change a key's type if every key keeps its bytes: `"42"` can become an `int`, and `"007"`
+    cannot. A node that knows no real keys compares examples, and may reject a change that is harmless for yours. If
+    `check_upgrade` passes with `backup=`, start that node with `--accept-code ID`. Neither `revision` nor
+    `--accept-code results` approves a moved key.
 
     Example:
         assert shard_of_key("cart/{ada}", 12) == shard_of_key("ada", 12)
@@ -58,6 +83,8 @@ def shard_of_key(key: ShardKey, shards: int) -> int:
 
 def has_shard_tag(prefix: str) -> bool:
     """Return whether a prefix contains a whole `{tag}`, so that all keys with the prefix are in one shard.
+
+    Without a tag, each page of a key-value store's `scan` reads up to `limit` keys from every shard.
 
     Example:
         assert has_shard_tag("cart/{ada}/") and not has_shard_tag("cart/{ad")

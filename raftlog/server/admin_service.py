@@ -532,7 +532,8 @@ def _why_still_needed(node: Node, changes: Sequence[Change]) -> str:
         if leaving.intersection(nodes) and 2 * len(staying.intersection(nodes)) <= len(nodes):
             return (
                 f"{group.name} would lose the majority of its replicas. If the leaving nodes still have their data, "
-                "run them and empty them with `raftlog placement drain`; otherwise see `raftlog docs lost-quorum`"
+                "run them and empty them with `raftlog placement drain`; otherwise see "
+                "`raftlog docs sharding#a-lost-shard`"
             )
     return ""
 

@@ -501,6 +501,11 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
         Each shard counts its own versions. The result is the sum over the shards that may have keys with the prefix.
         Reads of the past and rollbacks reject such a sum: pass a prefix with a `{tag}` to get a version for them.
+
+        Given such a sum or another shard's version, reads of the past, rollbacks and `watch_since` raise `NotKept`,
+        and `IfVersion` with `<` or `>` raises `Unsupported`. Shards have separate ranges of versions after a split,
+        or once they keep a history. A subclass with its own `capture`, `write` or `restore` gets ranges only if it
+        keeps a history when a shard elects its leader.
         """
         return self._version
 

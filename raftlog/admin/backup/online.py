@@ -377,7 +377,7 @@ class _GroupCopy:
         label = f"the state machine {name} (group {self._group})" if name else f"group {self._group}"
         reasons = self._reasons()
         if self._cluster.placed(self._group) is not None:
-            reasons += ". If most of its nodes are gone for good, see `raftlog docs lost-quorum`"
+            reasons += ". If most of its nodes are gone for good, see `raftlog docs sharding#a-lost-shard`"
         return CannotBackUp(f"{label} could not be fetched from any node: {reasons}")
 
     def _reasons(self) -> str:

@@ -44,6 +44,21 @@ def command() -> None:
     """List, add, split and remove the state machines of a running cluster. Each has its own log and leader.
 
     Name the nodes with --node, --dir or RAFTLOG_NODES. One reachable node is enough.
+
+    \b
+    --machine, and the arguments that name a state machine, accept these names:
+      carts       the whole state machine, with all shards that serve
+      carts.3     one shard, or one attached group, such as a record group of topics
+      carts~12.3  a new shard that has started while its split continues
+      carts~4.3   a former shard: calls, `timers` and `handlers` go to its children,
+                  and `snapshot`, `compare` and `transfer` act on its own log
+
+    `kill`, `skip` and `placement move` need a single group. `machine split`, `machine remove`, `placement
+    replicas`, `restore --shards` and `archive --leave-out` need a whole state machine.
+
+    Attached groups move like shards, and have the roles of their owner, which stays on all nodes and cannot be
+    split. With the owner's name, `compare`, `snapshot`, `transfer` and `machine remove` include them. They cannot
+    be removed alone.
     """
 
 
@@ -112,6 +127,10 @@ def add(invocation: Invocation, machine: str, shards: int | None, replicas: int 
 
     Right after a cluster gets its second state machine, a newly elected leader may still route a request without a
     name to the first one. Name the state machine in requests that follow immediately.
+
+    --shards rejects a class that has no `shard_by`, or that seems to have forgotten one: on a method that overrides
+    a method with a key, or that takes a parameter with a key's name. With fewer nodes than replicas, the shards are
+    short of replicas until more nodes join.
     """
     flag = MachineFlag.parse(machine)
     warnings: list[str] = []
@@ -156,7 +175,8 @@ def add(invocation: Invocation, machine: str, shards: int | None, replicas: int 
     type=Seconds(0, 1e9),
     default="24h",
     show_default=True,
-    help="How long subscribers can still read the events from before the split.",
+    help="How long subscribers can still read the events from before the split. Until then, the empty parents "
+    "count towards the limits on shards and replicas.",
 )
 @click.option(
     "--patience",
@@ -200,6 +220,17 @@ def split(
     The command first divides a copy of each present shard (a parent), and shows the plan. Then the cluster splits one
     parent at a time, whose calls wait meanwhile. The split continues if you stop the command; repeat the command to
     follow the split again. It needs the admin role. See `raftlog docs splitting`.
+
+    Without a trial, the dry run checks each method's last commands in the log, its last calls on each node, and
+    generated calls of unused methods. It does not pass if a command raises an undeclared exception on the copies
+    and none of its calls succeeds. The split itself only warns of that, because a correct command may fail when it
+    is repeated.
+
+    A parent serves again, and is tried again, if no majority has divided it after 20 election timeouts, plus a
+    second per megabyte and per 2,000 rows of tables. A node that returns or joins with another `shard_by` does not
+    run the new shards, and `raftlog status` says why.
+
+    For the kinds of findings in --json, see `python -m pydoc raftlog.admin.splits.begin_trial`.
 
     Exit code 1: the split was rejected or cancelled, or --dry-run has not passed; 3: the split has not finished,
     and the cluster keeps trying.

@@ -43,7 +43,15 @@ def command() -> None:
     """Show and control the moves of state machines that were added with --replicas or --shards.
 
     The cluster balances and repairs their replicas by itself. `raftlog status` lists the nodes of each shard. See
-    `raftlog docs placement`.
+    `raftlog docs sharding#placement`.
+
+    A move copies a snapshot, the retained events and the later entries to the new node, makes that node a voter,
+    and only then deletes the old replica. If the events cannot be copied, the new node logs a warning and the move
+    continues. A node receives a replica only if its disk has room for twice the replica plus 256 MiB; if the disk
+    fills up meanwhile, the move is cancelled.
+
+    Leaders are spread over each group's voters with the highest priority. A new node gets its share after five
+    election timeouts, and balancing waits for a node that restarts.
     """
 
 
@@ -55,7 +63,13 @@ def command() -> None:
 )
 @click.pass_obj
 def plan(invocation: Invocation, wait: float | None) -> None:
-    """Show each node's share, the running moves, and the moves that will follow. This is the default command."""
+    """Show each node's share, the running moves, and the moves that will follow. This is the default command.
+
+    Each move is shown with the reason why it waits. Repairs go first: a node receives up to 16 at once, as long as
+    they total at most 64 MiB. Other moves run one at a time for each receiving node.
+
+    While nothing moves, sizes are refreshed every five election timeouts, and leaders and faults within about two.
+    """
 
     async def read(operator: Operator, addresses: list[str]) -> PlacementStatus:
         members = Members(operator, addresses)
@@ -74,7 +88,16 @@ def plan(invocation: Invocation, wait: float | None) -> None:
 @click.argument("name", metavar="SHARD")
 @click.pass_obj
 def explain(invocation: Invocation, name: str) -> None:
-    """Show the replicas of a shard, or of all placed groups of a state machine, and why their moves wait."""
+    """Show the replicas of a shard, or of all placed groups of a state machine, and why their moves wait.
+
+    A move is shown as stalled after five election timeouts in which its new replica neither copies data nor gets
+    closer to the leader. If its group needs a repair, the move is then given up. Otherwise it is given up after the
+    repair delay, but within 10 to 60 election timeouts. These times grow by a second per 4 MiB of the replica.
+
+    A balancing move that is given up is undone. A repair or drain goes to another node, or keeps trying if there is
+    none. The failed target is avoided for the same time, which doubles with each further failure, up to 16 times. A
+    node that has no connection to some node of the group is avoided too.
+    """
     answers = invocation.run(cluster_statuses)
     name = _group_name(name)
     views = _placed_groups(answers, name, Topology.logs)
@@ -113,7 +136,11 @@ def locate(invocation: Invocation, key: str, machine: str | None) -> None:
 @_dry_run_option
 @click.pass_obj
 def move(invocation: Invocation, name: str, source: str, target: str, dry_run: bool) -> None:
-    """Start moving one replica between members, also during a pause, and pin its shard to the new nodes."""
+    """Start moving one replica between members, also during a pause, and pin its shard to the new nodes.
+
+    Balancing does not undo the move until you `unpin` the shard, but other shards may move to restore the balance.
+    Repairs and drains still move a pinned shard.
+    """
     _change(invocation, PlacementChange(move=_group_name(name), dry_run=dry_run), route=(source, target))
 
 
@@ -125,6 +152,10 @@ def cancel(invocation: Invocation, name: str, dry_run: bool) -> None:
     """Cancel the move of a shard, or all moves of a state machine, and pin those shards to their nodes.
 
     A running repair or drain goes to another node instead. A repair or drain that has not begun cannot be cancelled.
+    Hold it back with `pause`, or choose its target with `move`. To stop a running repair or drain altogether, pause
+    first.
+
+    If any move of a state machine cannot be cancelled, none is.
     """
     _change(invocation, PlacementChange(cancel=_group_name(name), dry_run=dry_run))
 
@@ -147,7 +178,12 @@ def unpin(invocation: Invocation, name: str, dry_run: bool) -> None:
 )
 @click.pass_obj
 def limit(invocation: Invocation, moves: int | None, size: int | None) -> None:
-    """Limit the rate at which the cluster starts balancing and draining moves. Repairs are never limited."""
+    """Limit the rate at which the cluster starts balancing and draining moves. Repairs are never limited.
+
+    The limits space out the starts of moves in the whole cluster: at 20MiB per second, the move after a replica of
+    200 MiB starts 10 s later. They do not slow down a running copy, which a node sends at up to 64 MiB per second.
+    Manual moves are not limited either. `raftlog placement` shows the limits until you set them to 0.
+    """
     if moves is None and size is None:
         raise click.UsageError("give --moves, --bytes or both; `raftlog placement` shows the current limits")
     _change(invocation, PlacementChange(moves_per_minute=moves, bytes_per_second=size))
@@ -156,7 +192,10 @@ def limit(invocation: Invocation, moves: int | None, size: int | None) -> None:
 @command.command("pause")
 @click.pass_obj
 def pause(invocation: Invocation) -> None:
-    """Start no more moves, not even repairs. Running moves finish."""
+    """Start no more moves, not even repairs. Running moves finish.
+
+    Pause before you add nodes to see the plan first, and before a node is down for longer than the repair delay.
+    """
     _change(invocation, PlacementChange(paused=True))
 
 
@@ -172,7 +211,11 @@ def resume(invocation: Invocation) -> None:
 @_dry_run_option
 @click.pass_obj
 def drain(invocation: Invocation, names: tuple[str, ...], dry_run: bool) -> None:
-    """Start moving all placed replicas off these members, and keep the members empty."""
+    """Start moving all placed replicas off these members, and keep the members empty.
+
+    Drain a node before its disk is full: without any free space, it can neither delete a replica nor hand over the
+    only replica of a group. A drain also waits until every archive has the logs of the old replicas.
+    """
     _change(invocation, PlacementChange(dry_run=dry_run), drained=names)
 
 
@@ -181,7 +224,10 @@ def drain(invocation: Invocation, names: tuple[str, ...], dry_run: bool) -> None
 @_dry_run_option
 @click.pass_obj
 def undrain(invocation: Invocation, names: tuple[str, ...], dry_run: bool) -> None:
-    """Let drained members store their share again."""
+    """Let drained members store their share again.
+
+    This also cancels a `raftlog member remove` that is still draining the member.
+    """
     _change(invocation, PlacementChange(dry_run=dry_run), undrained=names)
 
 
@@ -194,6 +240,13 @@ def replicas(invocation: Invocation, name: str, count: int, dry_run: bool) -> No
     """Change the number of replicas of a state machine. A state machine on all nodes becomes placed.
 
     For spread topics, only the record groups change.
+
+    A placed state machine cannot go back to being on all nodes. With one or two replicas, it is unavailable while
+    one of its nodes is down.
+
+    A placed group adopts a new class version once its own nodes have it, and a move to an older node then waits
+    until you upgrade that node. A follower may learn of a commit up to a quarter of an election timeout late, which
+    delays its local reads and its events.
     """
     _change(invocation, PlacementChange(machine=name.strip().lower(), replicas=count, dry_run=dry_run))
 
@@ -202,7 +255,16 @@ def replicas(invocation: Invocation, name: str, count: int, dry_run: bool) -> No
 @click.argument("duration", type=Seconds(1, _MAX_REPAIR_SECONDS))
 @click.pass_obj
 def repair_after(invocation: Invocation, duration: float) -> None:
-    """Set how long a node may be silent, or a replica not run, before its repair.  [initially: 5min]"""
+    """Set how long a node may be silent, or a replica not run, before its repair.  [initially: 5min]
+
+    A node whose disk hangs counts as silent. If a node returns after the repair, it deletes its old replicas and
+    gets a new share. The delay starts again when the cluster's first state machine gets a new leader.
+
+    A replica does not run if its node cannot load the class, has stopped applying entries, has halted its replay,
+    is fenced or has a full disk, or if the replica is behind its leader and does not advance. It is rebuilt on
+    another node and then deleted, unless no other node can take it or no replica of its group runs. To keep it for
+    an investigation, pause placement.
+    """
     _change(invocation, PlacementChange(repair_after=round(duration * 1e6)))
 
 

@@ -82,7 +82,9 @@ def _parse_shards(context: click.Context, parameter: click.Parameter, texts: Seq
     "--share",
     metavar="K/N",
     callback=_parse_share,
-    help="With --data-dir: of the placed state machines, restore only the replicas for node K of N.  [default: all]",
+    help="With --data-dir: of the placed state machines, restore only the replicas for node K of N. The cluster "
+    "forms only if each share is present exactly once. A shard's replicas go to consecutive shares, so alternate "
+    "the zones as you number the hosts. --dry-run lists a share's replicas and sizes.  [default: all]",
 )
 @click.option("--dir", "directory", type=DIRECTORY, help="The directory of a new local `raftlog cluster`.")
 @click.option("--nodes", type=click.IntRange(1, 32), help="With --dir: the number of nodes.  [default: 3]")
@@ -97,7 +99,10 @@ def _parse_shards(context: click.Context, parameter: click.Parameter, texts: Seq
     metavar="NAME=N",
     multiple=True,
     callback=_parse_shards,
-    help="Split a state machine into N shards, a multiple of its number so far; may be repeated.",
+    help="Split a state machine into N shards, a multiple of its number so far; may be repeated. Give every "
+    "host the same numbers and code, and name a first state machine of your own with --machine. This needs memory "
+    "for one old shard, and space for a second copy of the backup. The shards of a state machine that was not placed "
+    "get 3 replicas, or 5 or 7 with that many nodes: those of --nodes or --share, or else the backup's voters.",
 )
 @click.option(
     "--yes", is_flag=True, help="With --shards: split even if generated commands store keys of other shards."

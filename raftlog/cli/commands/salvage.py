@@ -81,7 +81,8 @@ _LOSSES = {
     "--with-backup",
     "backup",
     type=FILE,
-    help="An earlier backup of the cluster, for placed state machines and shards that the survivors lack.",
+    help="An earlier backup of the cluster, for placed state machines and shards that the survivors lack. "
+    "From an archive, write it with `raftlog restore ARCHIVE --at latest --to FILE`.",
 )
 @click.option(
     "--accept-loss",

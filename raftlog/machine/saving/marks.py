@@ -8,6 +8,18 @@ class ByKey:
 
     A table with tuples as keys is divided by their first part.
 
+    Nodes divide such tables while writes go on, so the split's pause covers only the rows that have changed since,
+    and is shorter than the dry run predicts. The copies are kept in scratch files. If such a file fails, the split
+    tries again, the dry run asks another replica, and a trial reports `unchecked`.
+
+    Nodes report an entry that is stored in the wrong shard. A new key of a table, a dict or a small set is normally
+    reported before its command is answered. A background scan of 20,000 keys a second finds the others, and those
+    in the dicts and sets of an atomic class. The keys of a `KeyValue` subclass are checked too, but not the state
+    that your own `keep_keys` divides.
+
+    If a method is meant to see only its own shard's entries, name it in the class attribute `varies_with_shards`, a
+    tuple. Trials and dry runs then accept it.
+
     Example:
         carts: Annotated[dict[str, list[str]], ByKey]
         orders: Annotated[Table[tuple[str, int], Order], ByKey]
@@ -16,6 +28,10 @@ class ByKey:
 
 class Copied:
     """Marks an attribute that every new shard gets in full. A total needs `keep_keys`, or it would count repeatedly.
+
+    A later command changes only its own shard's copy. If each shard should continue with its own value, as for ids
+    that are unique only per key, name the attribute in the class attribute `varies_with_shards`. Splitting a copied
+    table needs its size in free disk space for each new shard.
 
     Example:
         prices: Annotated[dict[str, int], Copied]

@@ -327,7 +327,7 @@ def _warnings(cluster: ClusterState, plan: Sequence[Move], silence: Mapping[Node
     if lost:
         yield (
             f"no majority of the replicas of {_abbreviated([name_of(group) for group in sorted(lost)])} responds, so "
-            "they can neither serve nor move: start their nodes, or see `raftlog docs lost-quorum`"
+            "they can neither serve nor move: start their nodes, or see `raftlog docs sharding#a-lost-shard`"
         )
     if exposed := [name_of(group) for group in _in_one_zone(cluster, plan)]:
         yield f"the loss of one zone would stop {_abbreviated(exposed)}: spread the nodes over three zones or more"

@@ -4,7 +4,6 @@ import json
 import re
 from dataclasses import dataclass
 from enum import Enum, IntEnum
-from pathlib import Path
 from uuid import UUID
 
 import pytest
@@ -43,9 +42,8 @@ class Shop(Machine):
     def divide(self, parts: list[int]) -> None: ...
 
 
-def test_the_hash_matches_the_vectors_in_the_manual():
-    manual = (Path(__file__).parents[3] / "docs/sharding.md").read_text(encoding="utf-8")
-    vectors = re.findall(r"\| `(.*)` \| `(\w{16})` \| (\d+) \|", manual)
+def test_the_hash_matches_the_vectors_in_its_docstring():
+    vectors = re.findall(r"(\S+) +([0-9a-f]{16}) +(\d+)", shard_of_key.__doc__)
     assert len(vectors) == 7
     for key, digest, shard in vectors:
         assert shard_of_key(json.loads(key), 1 << 64) == int(digest, 16)
