@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.cli.commands.docs import FORMER_NAMES, LINK, find_page, pages
+from raftlog.cli.commands.docs import FORMER_NAMES, LINK, find_page, find_section, pages
 from raftlog.cli.reference import MODULE_ROW
 from tests.docs.pages import blocks
 from tests.support import ROOT
@@ -51,6 +51,27 @@ def test_a_section_comes_with_its_subsections_and_is_found_by_its_words() -> Non
     assert "locks#how-a-block-is-ended: " in raftlog("docs", "--search", "sigurg HANDLER").out
 
 
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    "words, place",
+    [
+        ("RAFTLOG_LOCK_NAME", "raftlog lock --help"),
+        ("if_version absent expires", "python -m pydoc statemachines.kv.KeyValue.put_with_ttl"),
+        ("reload_failed", "reload_failed"),
+        ("ExecStart", "raftlog.service"),
+    ],
+)
+def test_the_search_covers_what_is_not_on_a_page(words: str, place: str) -> None:
+    assert place in json.loads(raftlog("docs", "--search", words, "--json").out)["sections"]
+
+
+def test_the_manual_stays_short() -> None:
+    """A detail belongs in the message, the help or the docstring where a user meets it."""
+    texts = [file.read_text(encoding="utf-8") for file in ROOT.glob("docs/*.md")]
+    assert len(texts) <= 40
+    assert sum(len(text.split()) for text in texts) <= 42_000
+
+
 @pytest.mark.parametrize(
     "arguments, code, words",
     [
@@ -74,15 +95,24 @@ def test_an_unknown_section_shows_the_whole_page_and_lists_its_sections() -> Non
 
 
 def test_the_pages_and_sections_that_earlier_releases_cite_exist() -> None:
-    assert all(find_page(name).read() for name in FORMER_NAMES)
+    for name in FORMER_NAMES:
+        page, anchor = find_section(name)
+        assert page.read(anchor)
     for cited in (
         "changing#a-migration-that-fails",
+        "backup#spread-topics",
+        "cli#status",
         "cli#values",
+        "kv-history#erase-a-keys-past",
+        "metrics#conditions",
+        "metrics#skipped-checks",
+        "upgrading#if-replay-differs",
         "history#undo-one-command",
         "links#backups",
     ):
-        name, _, anchor = cited.partition("#")
-        assert find_page(name).read(anchor)
+        page, anchor = find_section(cited)
+        assert anchor
+        assert page.read(anchor)
 
 
 @pytest.mark.medium
@@ -135,7 +165,7 @@ def test_links_to_other_pages_name_sections_that_exist() -> None:
 
 def test_the_manual_has_no_codes_of_checks() -> None:
     for page in pages():
-        if page.part in ("Guides", "Reference") and page.name != "changelog":
+        if page.part in ("Guides", "Add-ons", "Reference") and page.name != "changelog":
             prose = re.sub(r"```.*?```", "", page.read(), flags=re.DOTALL)
             assert re.findall(r"\b(?!S3)[CDEGIMQRSUW]\d\d?\b", prose) == [], page.name
 

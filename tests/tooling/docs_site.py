@@ -96,8 +96,7 @@ def write_reference() -> list[Any]:
     overview = (SOURCE / REFERENCE).read_text(encoding="utf-8")
     (SOURCE / REFERENCE).write_text(MODULE_ROW.sub(r"- [`\1`](reference/\1.md):", overview), encoding="utf-8")
     texts = {
-        "commands": "# Commands and flags\n\n"
-        + "".join(command_help()),
+        "commands": "# Commands and flags\n\n" + "".join(command_help()),
         "monitoring": catalogue_page(),
     }
     texts |= {module: module_page(module) for module in MODULE_ROW.findall(overview)}

@@ -200,6 +200,7 @@ def search(words: str) -> Iterator[tuple[str, str]]:
 def _searchable_texts() -> Iterator[tuple[str, str]]:
     """Yield what users need first, and the contributors' guide last."""
     from raftlog.cli.app import app
+    from raftlog.server.catalogue import catalogue_entries
 
     def sections(listed: Iterable[Page]) -> Iterator[tuple[str, str]]:
         for page in listed:
@@ -211,6 +212,7 @@ def _searchable_texts() -> Iterator[tuple[str, str]]:
     yield from (
         (f"{name} --help", text) for name, text in command_helps(click.Context(app, info_name="raftlog"))
     )
+    yield from ((entry.name, f"{entry.name}: {entry.text}") for entry in catalogue_entries())
     modules = MODULE_ROW.findall(find_page("reference").read())
     yield from ((f"python -m pydoc {name}", text) for name, text in docstrings(modules))
     yield from sections(page for page in pages() if page.part == _CONTRIBUTORS)
