@@ -96,7 +96,7 @@ def list_topics(raftlog: Invocation, partitions: bool) -> None:
 
     Records are counted by their offsets, so the count includes transaction markers and records that compaction has
     removed. The size is that of one replica. Figures that depend on a record group which does not respond are
-    `unknown`, or null in JSON.
+    `unknown`, or null in JSON. Partitions have no metrics of their own, so use --partitions to see their sizes.
 
     To find records by the text of their keys or values, open the topic in the console. That search is case-sensitive,
     returns only committed records, and scans up to 50 matches or 32 MiB per request.

@@ -320,6 +320,9 @@ class Topics(Machine):
 
         The node verifies the checksum, the compression, every record's length, and the fields of the first record.
 
+        This method and `read` reject a spread partition, and a subclass does not see the records of such a partition.
+        Call the partition's record group instead: see `python -m pydoc statemachines.topics.record_group`.
+
         A partition remembers every idempotent producer for 15 minutes after its last batch, and its 1,000 most recent
         producers forever. A forgotten producer's retry is appended again.
 

@@ -97,13 +97,18 @@ def command(invocation: Invocation, watch: bool, wait: float | None) -> None:
 
     With --json, each node has `impairments` (its problems), `conditions` (with their names and groups), `start` (its
     progress while it starts) and `runtime` (its versions of Python, SQLite and time-zone data, which should be equal on
-    all nodes). `spare_voters` is the number of nodes that may still fail, or null without a majority, and `may_stop`
-    has the answer of `raftlog may-stop` for each node. With several state machines there are also
-    `machines`, and `groups` in each node; a node's own role, term and indexes are those of the first state machine.
-    `placement` has the output of `raftlog placement`, if a state machine is placed, and `handlers` that of
-    `raftlog handlers list`. `splits` has the progress of running splits, and `record_groups` the state of the
-    groups that store spread topics. `code` has the code in force of each of your own state machines and shards,
-    and the nodes with other code. `tables` has the rows and bytes of each table in each state machine or shard.
+    all nodes). With several state machines there are also `machines`, and `groups` in each node; a node's own role,
+    term and indexes are those of the first state machine. Further fields are:
+
+    \b
+    - `spare_voters`: how many nodes may still fail, or null without a majority.
+    - `may_stop`: the answer of `raftlog may-stop` for each node.
+    - `code`: the code in force of your classes, and the nodes with other code.
+    - `tables`: the rows and bytes of each table, by state machine or shard.
+    - `handlers`: the output of `raftlog handlers list`.
+    - `placement`: the output of `raftlog placement`, if anything is placed.
+    - `splits`: the progress of running splits.
+    - `record_groups`: the state of the groups that store spread topics.
 
     The role `starting` means that a node is still reading its log, which can take minutes. With several state
     machines, a second table shows the leader and lag of each: `preferred` is the node that normally leads, and

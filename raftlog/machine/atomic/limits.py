@@ -18,9 +18,9 @@ class TableLimitExceeded(MachineError):
     `copy()` or `|` would load too large a table into memory.
 
     The other parts are "key" (4 KiB), "row" (16 MiB) and "changes" (64 MiB in all tables). A changed or removed row
-    counts its key, its new value and 200 bytes. Migrations have no limit for their changes, and a full disk rejects
-    neither them nor timers. The files of removed rows go with the last snapshot that holds them, so run `raftlog
-    snapshot` twice if other programs need that space.
+    counts its key, its new value and 200 bytes, also in `clear()`, so a command can change about 300,000 rows at most.
+    Migrations have no limit for their changes, and a full disk rejects neither them nor timers. The files of removed
+    rows go with the last snapshot that holds them, so run `raftlog snapshot` twice if other programs need that space.
 
     The commands of a class with tables need not declare this error. `size` and `limit` are in bytes.
     """
