@@ -9,7 +9,7 @@ import msgspec
 
 from raftlog.admin import GroupStatus, StatusReply
 from raftlog.admin.group_view import GroupView, group_views, machines_suffix, merge_messages
-from raftlog.core.ids import Index, Micros
+from raftlog.core.ids import META_GROUP, Index, Micros
 from raftlog.util.text import natural_key
 from raftlog.util.timestamps import time_text
 
@@ -83,6 +83,15 @@ def why_not_in_force(answers: Iterable[object]) -> str:
     """Say what a deployment waits for, or return "" if all responding nodes run the code in force."""
     views = [view for view in group_views(answers) if not view.is_stopped_parent]
     return "; ".join(deployment_warnings(known_codes(views), len(views)))
+
+
+def is_migration_due(view: GroupView) -> bool:
+    """Return whether all responding replicas of a group have a higher version of their class than is in force."""
+    supported = [
+        (node.can if view.group == META_GROUP else status.can).vocabulary for node, status in view.replicas
+    ]
+    in_force = [status.does.vocabulary for _, status in view.replicas]
+    return bool(supported) and not view.is_stopped_parent and min(supported) > min(in_force)
 
 
 def known_codes(views: Iterable[GroupView]) -> list[GroupCode]:

@@ -28,7 +28,7 @@ from jepsen_like.real.nodes.cluster_base import TIMEOUT
 from jepsen_like.real.nodes.host import Host
 from jepsen_like.real.system import HostFailed
 from raftlog import Client, Duration
-from raftlog.admin.deployments import why_not_in_force, why_rejected
+from raftlog.admin.deployments import is_migration_due, why_not_in_force, why_rejected
 from raftlog.admin.group_view import group_views
 from raftlog.admin.json_calls import list_methods
 from raftlog.admin.redundancy import wait_for_verdict
@@ -477,9 +477,9 @@ class FaultController:
 
         async def is_in_force() -> bool:
             statuses = (await self.cluster.statuses()).values()
-            return sum(status.serving for status in statuses) == len(members) and not why_not_in_force(
-                statuses
-            )
+            if sum(status.serving for status in statuses) < len(members) or why_not_in_force(statuses):
+                return False
+            return not any(map(is_migration_due, group_views(statuses)))
 
         await self.cluster.until("the new code is in force", is_in_force, HEAL_SECONDS)
 

@@ -175,7 +175,7 @@ class Discovery:
         others = [reply for reply in replies.values() if reply.node_id != self._node.id]
         if not self.forming or any(reply.forming != plan.cluster for reply in others):
             raise NotReady(
-                "no cluster was found: a new cluster forms once all its nodes have the same --cluster"
+                "no cluster was found: a new cluster forms once all its nodes have started with the same --cluster"
             )
         return plan
 

@@ -55,7 +55,11 @@ _COLUMNS = (
     "pid",
     "address",
 )
-_IF_UNREACHABLE = ". Start it again. If it has ended by itself, its log says why"
+_IF_UNREACHABLE = (
+    ". Start it again. If it has ended by itself, its log says why. "
+    "If its host is lost, see `raftlog docs membership`"
+)
+_IF_TLS_FAILS = ". If the cluster uses TLS, check RAFTLOG_TLS_CA, RAFTLOG_TLS_CERT and RAFTLOG_TLS_KEY"
 _GRPC_TIMEOUTS = ("timed out", "Deadline Exceeded", "handshaker shutdown")
 _NODE_COLUMNS = ("node", "id", "role", "leads", "lag", "level", "pid", "address")
 """The columns of the node table in a cluster with several state machines."""
@@ -235,7 +239,8 @@ def _problems(answers: NodeStatuses) -> Iterator[str]:
     views = group_views(answers.values())
     down = unreachable_members(answers, views)
     others = {address: answer for address, answer in answers.items() if answer not in down.values()}
-    yield from cluster_warnings(others, if_unreachable=_IF_UNREACHABLE)
+    is_tls = all(isinstance(answer, Unreachable) and "TLS" in answer.reason for answer in answers.values())
+    yield from cluster_warnings(others, if_unreachable=_IF_TLS_FAILS if is_tls else _IF_UNREACHABLE)
     for name, error in down.items():
         if any(text in error.reason for text in _GRPC_TIMEOUTS):
             reason = "timed out. The node is paused or overloaded, or its host cannot be reached"

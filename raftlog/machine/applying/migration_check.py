@@ -1,9 +1,10 @@
 """Fails a migration that forgets a value, or leaves an attribute with an initial value that varies."""
 
 import dis
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from itertools import pairwise
 from types import CodeType
+from typing import Annotated, get_args, get_origin
 
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_kinds import discard_machine, unwrapped_machine
@@ -24,7 +25,7 @@ def migrate_checked(new: StateMachine, old: StateMachine, make_new: Callable[[],
     if state is None or before is None:  # only the classes know what their bytes mean
         new._succeed(old)
         return
-    copied, assigned = state.same_typed(before), _assigned_by_migrate(cls)
+    copied, (assigned, named) = state.same_typed(before), _names_in_migrate(cls)
     initial = {name: state.encode_attribute(target, name) for name in state.names if name not in copied}
     objects = {name: getattr(target, name, None) for name in initial if name in state.live_names}
     new._succeed(old)
@@ -40,15 +41,18 @@ def migrate_checked(new: StateMachine, old: StateMachine, make_new: Callable[[],
             f"{cls.name}.{found[0]} would get another value on each node, because {found[1]}: give it a constant "
             "default in the class body, or assign it in `migrate`"
         )
-    # Without `migrate`, nothing can have moved a dropped value to a new name.
-    unfilled = () if hasattr(cls, "migrate") else untouched
-    added = [name for name in unfilled if name not in before.names and initial[name]]
+    added = [name for name in untouched if name not in before.names and initial[name]]
     dropped = [name for name in before.names if name not in state.names] if added else []
+    if hasattr(cls, "migrate"):  # which may move or drop values on purpose, so only a likely rename counts
+        kinds = {_kind_of(state.saved_types[name]) for name in added}
+        dropped = [
+            name for name in dropped if name not in named and _kind_of(before.saved_types[name]) in kinds
+        ]
     for name in _filled(source, [*(name for name in untouched if name in before.names), *dropped]):
         if name in dropped:
             raise MachineRefused(
-                f"{cls.name}.{name} would be lost, and the class has {', '.join(added)} instead: write "
-                f"`def migrate(self, old)`, and copy `old.{name}` there unless you want to drop it"
+                f"{cls.name}.{name} would be lost, and the class has {', '.join(added)} instead: in "
+                f"`def migrate(self, old)`, copy `old.{name}`, or assign the new attributes to drop it"
             )
         if before.encode_attribute(source, name) != initial[name]:
             raise MachineRefused(
@@ -73,17 +77,26 @@ def _filled(machine: StateMachine, names: list[str]) -> list[str]:
         discard_machine(fresh)
 
 
-def _assigned_by_migrate(cls: type[StateMachine]) -> set[str]:
-    """Return each name that `migrate`, or a method that it names, assigns as `self.name`.
+def _kind_of(annotation: object) -> object:
+    """Return the type without its arguments. Tables and dicts are of one kind."""
+    origin = get_origin(annotation) or annotation
+    if origin is Annotated:
+        return _kind_of(get_args(annotation)[0])
+    return Mapping if isinstance(origin, type) and issubclass(origin, Mapping) else origin
+
+
+def _names_in_migrate(cls: type[StateMachine]) -> tuple[set[str], set[object]]:
+    """Return the names that `migrate`, or a method that it names, assigns as `self.name`, and all that they mention.
 
     No state shows the assignment of a value that the attribute already has, as in `self.count = 0`.
     """
-    assigned, methods = set[str](), ["migrate"]
+    assigned, named, methods = set[str](), set[object](), ["migrate"]
     for method in methods:
         for base in cls.__mro__:
             if (code := getattr(vars(base).get(method), "__code__", None)) is None or not code.co_argcount:
                 continue
             for part in _with_nested(code):
+                named.update(part.co_names, part.co_consts)
                 steps = (step for step in dis.get_instructions(part) if step.opname not in _NO_OPS)
                 for load, step in pairwise(steps):
                     # From Python 3.13 on, one instruction may load two variables.
@@ -96,7 +109,7 @@ def _assigned_by_migrate(cls: type[StateMachine]) -> set[str]:
                         assigned.add(step.argval)
                     elif step.argval not in methods:
                         methods.append(step.argval)
-    return assigned
+    return assigned, named
 
 
 def _with_nested(code: CodeType) -> Iterator[CodeType]:

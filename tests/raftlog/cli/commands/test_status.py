@@ -9,7 +9,7 @@ from rich.console import Console
 
 from raftlog.admin import Forbidden, GroupStatus, StatusReply, Unreachable
 from raftlog.admin.status import NodeStatuses, cluster_problem, cluster_warnings, node_values, settled_status
-from raftlog.cli.commands.status import as_table
+from raftlog.cli.commands.status import _problems, as_table
 from raftlog.client.cluster_file import FORMAT, ClusterFile, NodeEntry, reserve_ports
 from raftlog.pb.admin_pb2 import Can, ClockOffset, Member, PeerProgress
 from raftlog.server.build_info import runtime_versions
@@ -227,3 +227,8 @@ async def test_a_new_cluster_is_shown_once_its_warnings_have_passed(failures, is
             return {each: Unreachable(each, "starting") for each in addresses if self.asked <= failures}
 
     assert (await settled_status(Nodes(), ["n1:1"]) == {}) == is_settled
+
+
+def test_nodes_that_all_close_the_connection_are_not_said_to_be_down():
+    [line] = _problems({"c:1": Unreachable("c:1", "it closed the connection (it may want TLS)")})
+    assert line.endswith("check RAFTLOG_TLS_CA, RAFTLOG_TLS_CERT and RAFTLOG_TLS_KEY")

@@ -85,8 +85,24 @@ def test_a_forgotten_number_fails_unless_the_state_machine_itself_is_assigned(fo
 def test_a_new_name_needs_a_method_if_a_value_is_dropped(form):
     with pytest.raises(MachineRefused, match=r"Shop\.sold would be lost, and the class has total instead"):
         migrated(form, sold=(), total=(int, int))
-    assert migrated(form, forget, sold=(), total=(int, int)).total == 0
+    assert migrated(form, forget, sold=(), total=(str, str)).total == ""
     assert dict(migrated(form, sold=()).orders) == {1: OldOrder("ann")}
+
+
+@FORMS
+def test_a_method_must_not_forget_a_renamed_attribute(form):
+    def nothing(self, old) -> None:
+        pass
+
+    def drop(self, old) -> None:
+        self.total = 0
+
+    with pytest.raises(MachineRefused, match=r"Shop\.sold would be lost, and the class has total instead"):
+        migrated(form, forget, sold=(), total=(int, int))
+    with pytest.raises(MachineRefused, match=r"Shop\.orders would be lost, and the class has sales instead"):
+        migrated(form, nothing, orders=(), sales=orders(form))
+    assert migrated(form, drop, sold=(), total=(int, int)).total == 0
+    assert not migrated(form, forget, orders=(), sales=orders(form)).sales
 
 
 @FORMS
