@@ -200,7 +200,7 @@ def _add_fault_commands() -> None:
     _add_command("one_way", *_links())
     _add_command("slow_link", *_links(), duration("--delay", "The extra time."))
     loss = click.Option(["--loss"], type=float, help="The share of lost messages.")
-    delay = click.Option(["--delay"], metavar="DURATION", help="The time that each message takes.")
+    delay = duration("--delay", "The time that each message takes.")
     _add_command("squall", delay, jitter(), loss, is_random=True)
     _add_command("disk_slow", _nodes(), duration("--latency", "The extra time per sync."))
     _add_command(

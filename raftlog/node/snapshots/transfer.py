@@ -92,12 +92,12 @@ class SnapshotFetcher:
         """Begin the transfer that the core asked for."""
         self._context.start_background(self._fetch(fetch))
 
-    def remove_incomplete(self, now: Micros) -> None:
+    def remove_incomplete(self, now: Micros, *, is_fenced: bool) -> None:
         """Remove an incomplete snapshot once its source no longer keeps it, or this node has a later one of its own."""
         if self._receiving is None or self._lock.locked():
             return
-        state, index = self._raft.state, self._receiving.manifest.meta.last.index
-        if now >= self._kept_until or (index < state.snapshot.index and not state.fence.reason):
+        is_passed = self._receiving.manifest.meta.last.index < self._raft.state.snapshot.index
+        if now >= self._kept_until or (is_passed and not is_fenced):
             self._context.start_background(self.drop_incomplete())
 
     def _report_end(self, fetched: Manifest | None) -> None:

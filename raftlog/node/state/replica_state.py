@@ -232,7 +232,7 @@ class ReplicaState:
 
     def start_full_run(self, now: Micros) -> None:
         """Do the work that elapsed time has made due, before commands are proposed."""
-        self.fetcher.remove_incomplete(now)
+        self.fetcher.remove_incomplete(now, is_fenced=bool(self.raft.state.fence.reason))
         self._report_origin(now)
         # Tell the core when the state starts or stops restoring, so that other nodes lead meanwhile.
         if (is_catching_up := not self.has_replayed) != self.is_catching_up:

@@ -88,17 +88,18 @@ def test_a_test_reaches_neither_the_project_nor_the_shells_cluster(project, monk
 
 
 @pytest.mark.real
-@pytest.mark.asyncio
+@pytest.mark.medium
 async def test_a_copied_project_does_not_reach_the_original(project, monkeypatch, tmp_path_factory):
     shutil.rmtree(project / ".raftlog")
     async with LocalCluster(project / ".raftlog", nodes=1, machine="kv") as original:
-        copy = shutil.copytree(project, tmp_path_factory.mktemp("copy") / "shop")
-        monkeypatch.chdir(copy)
-        with pytest.raises(NoCluster, match="is a copy of"):
-            find_cluster()
-        async with LocalCluster(copy / ".raftlog", fresh=True) as own:
-            assert own.addresses != original.addresses
-            assert find_cluster().target == str(copy / ".raftlog")
+        addresses = original.addresses
+    copy = shutil.copytree(project, tmp_path_factory.mktemp("copy") / "shop")
+    monkeypatch.chdir(copy)
+    with pytest.raises(NoCluster, match="is a copy of"):
+        find_cluster()
+    async with LocalCluster(copy / ".raftlog", fresh=True) as own:
+        assert own.addresses != addresses
+        assert find_cluster().target == str(copy / ".raftlog")
     monkeypatch.chdir(copy.rename(copy.with_name("moved")))
     assert find_cluster().is_directory
 

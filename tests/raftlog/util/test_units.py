@@ -132,7 +132,10 @@ def test_no_flag_bypasses_the_parsers() -> None:
         "real --rate",
         "against --rate",
         "drift --rate",
-    }  # counts and rates
+        "squall --loss",
+        "lose_request --share",
+        "lose_response --share",
+    }  # counts, rates and shares
 
 
 def test_no_http_parameter_or_variable_bypasses_the_parsers() -> None:

@@ -45,7 +45,7 @@ def test_only_the_response_of_the_applied_write_is_lost(seed):
     client, node = FakeSocket(requests, Random(seed)), FakeSocket(responses, Random(seed))
     traffic = ApplicationTraffic("app", timeline := Timeline(lambda: 0))
     traffic.queries = {"get"}
-    traffic.arm(LoseResponse(at=0, application="app"))
+    traffic.arm(LoseResponse(at=0, application="app"), Random(0))
     conversation = HttpConversation(traffic, "n1", {})
     asyncio.run(conversation.requests(client, node))
     with pytest.raises(MessageLost):

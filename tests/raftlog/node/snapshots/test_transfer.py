@@ -242,14 +242,12 @@ async def test_incomplete_snapshot_is_removed(has_caught_up) -> None:
     fetching, works = make_fetcher(here, peer, LEADER)
     await offer_repeatedly(fetching, works, peer, 1)
     assert len(await disk.names()) == 2
-    state = fetching._raft.state
-    state.fence = SimpleNamespace(reason="a fenced node may need an earlier snapshot")
-    fetching.remove_incomplete(HOLD_TIME // 2)
-    state.fence.reason, state.snapshot = "", SimpleNamespace(index=0)
-    fetching.remove_incomplete(HOLD_TIME // 2)
+    fetching.remove_incomplete(HOLD_TIME // 2, is_fenced=True)  # which may need an earlier snapshot
+    fetching._raft.state.snapshot = own = SimpleNamespace(index=0)
+    fetching.remove_incomplete(HOLD_TIME // 2, is_fenced=False)
     assert not works
-    state.snapshot.index = 10**6 * has_caught_up
-    fetching.remove_incomplete(HOLD_TIME // 2 if has_caught_up else 2 * HOLD_TIME)
+    own.index = 10**6 * has_caught_up
+    fetching.remove_incomplete(HOLD_TIME // 2 if has_caught_up else 2 * HOLD_TIME, is_fenced=False)
     await works.pop()
     assert await disk.names() == []
 
