@@ -74,7 +74,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: Prometheus finds no node of any raftlog cluster.
-              description: Check whether the pods are pending or deleted, and whether the scrape job still selects them.
+              description: Check whether the pods are pending or deleted, and whether the scrape job still selects them. If you have retired the cluster, silence this alert for a day.
 
   - name: a node is cut off
     interval: 15s
