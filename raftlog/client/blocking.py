@@ -386,7 +386,7 @@ class BlockingStream(Generic[T]):
         self._run = run
         self._stream = stream
         self._fetch: asyncio.Task[Any] | None = None
-        """Waits for the next item. It outlasts a timeout or Ctrl-C, because cancelling would end the stream."""
+        """Waits for the next item. It outlasts an interrupted `get`, because cancelling would end the stream."""
         self._is_closed = False
 
     def __enter__(self) -> Self:
@@ -402,7 +402,7 @@ class BlockingStream(Generic[T]):
 
     def __next__(self) -> T:
         try:
-            return self._run(self._next(None))
+            return self._run(self._next_or_cancel())
         except StopAsyncIteration:
             raise StopIteration from None
 
@@ -423,6 +423,15 @@ class BlockingStream(Generic[T]):
         self._is_closed = True
         with suppress(ClientEnded):
             self._run(self._close())
+
+    async def _next_or_cancel(self) -> T:
+        """Wait for the next item. Ctrl-C cancels the work behind it, such as the wait for a lock."""
+        try:
+            return await self._next(None)
+        except asyncio.CancelledError:
+            if self._fetch is not None and self._fetch.cancel():
+                self._fetch = None
+            raise
 
     async def _next(self, timeout: float | None) -> T:
         item: T = await self._fetched(partial(_next, self._stream), timeout)

@@ -24,6 +24,8 @@ _INDEX_ENTRY = re.compile(r"- \[(?P<title>[^]]+)\]\((?P<path>[^)#]+\.md)\): (?P<
 _HEADING = re.compile(r"(#+) (.+)")
 LINK = re.compile(r"(?P<image>!?)\[(?P<text>[^]]*)\]\((?P<target>[^)\s]+)\)")
 _MAX_WIDTH = 120
+_CITED_MODULES = ("statemachines.sql.rqlite",)
+"""Modules that are not public, but whose docstrings a guide cites."""
 _CONTRIBUTORS = "Contributors' guide"
 
 FORMER_NAMES = {
@@ -213,7 +215,7 @@ def _searchable_texts() -> Iterator[tuple[str, str]]:
         (f"{name} --help", text) for name, text in command_helps(click.Context(app, info_name="raftlog"))
     )
     yield from ((entry.name, f"{entry.name}: {entry.text}") for entry in catalogue_entries())
-    modules = MODULE_ROW.findall(find_page("reference").read())
+    modules = [*MODULE_ROW.findall(find_page("reference").read()), *_CITED_MODULES]
     yield from ((f"python -m pydoc {name}", text) for name, text in docstrings(modules))
     yield from sections(page for page in pages() if page.part == _CONTRIBUTORS)
 

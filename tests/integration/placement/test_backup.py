@@ -62,7 +62,9 @@ async def test_latest_rejects_a_replica_that_was_left_behind(world, tmp_path):
     await increment(world, group)
     await group_leader(world, group).crash()
     assert stale.node.newest_snapshot(group)
-    with pytest.raises(CannotBackUp, match=r"the state machine t \(group 1\) could not .* lost-quorum"):
+    with pytest.raises(
+        CannotBackUp, match=r"the state machine t \(group 1\) could not .* sharding#a-lost-shard"
+    ):
         await back_up_to(SimNodes(world), tmp_path / "b", LATEST, asked=stale.id - 1)
     assert not (tmp_path / "b").exists()
 

@@ -100,7 +100,7 @@ async def test_events_and_the_description_cover_all_machines(tmp_path):
         alone = await (await http.get("/machines/purse/openapi.json")).json()
         assert set(alone["paths"]) == {
             f"/machines/purse/{route}/{name}" for route in ("call", "v1") for name in ("add", "read")
-        }
+        } | {"/machines/purse/v1/watch/read"}
 
 
 @pytest.mark.medium

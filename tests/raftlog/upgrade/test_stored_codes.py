@@ -60,7 +60,7 @@ def test_fixes_and_rollbacks_change_no_acknowledged_value(tmp_path, in_script):
         (tmp_path / "wallet.py").write_text(wallet)
         (tmp_path / "app.py").write_text((wallet if in_script else "from wallet import Wallet\n") + PROGRAM)
         done = subprocess.run(
-            [sys.executable, "app.py", *["kill"] * kills],
+            [sys.executable, "-B", "app.py", *["kill"] * kills],  # bytecode misses a save within a second
             cwd=tmp_path,
             env=os.environ | {"NEXT_FEES": f"FEE = {next_fee}\n"},
             capture_output=True,

@@ -1,6 +1,7 @@
 """`BlockingWatch` and the streams behind it: timeouts that lose nothing, and a stop from another thread."""
 
 import _thread
+import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -110,9 +111,13 @@ def test_a_watch_goes_on_after_an_interrupt(client):
     with BlockingWatch(client, "i/", start=NOW) as watch:
         with pytest.raises(TimeoutError):
             watch.get(BRIEF)
-        interrupt = threading.Timer(0.05, _thread.interrupt_main)
-        with pytest.raises(KeyboardInterrupt):
-            interrupt.start() or watch.get()
+        earlier = signal.signal(signal.SIGUSR1, signal.default_int_handler)  # a test run may ignore SIGINT
+        interrupt = threading.Timer(0.05, _thread.interrupt_main, [signal.SIGUSR1])
+        try:
+            with pytest.raises(KeyboardInterrupt):
+                interrupt.start() or watch.get(timedelta(minutes=1))
+        finally:
+            signal.signal(signal.SIGUSR1, earlier)
         client.call(KeyValue.put, "i/a", "one")
         assert next(watch).text == "one"
 
