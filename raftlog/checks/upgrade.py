@@ -29,6 +29,7 @@ from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership
 from raftlog.core.topology import GroupName, GroupRole
 from raftlog.core.versions import LEVEL, Versions
+from raftlog.machine.applying.migration_check import describe_unmentioned
 from raftlog.machine.code.stored_names import stored_names
 from raftlog.machine.dividing.workspace import Workspace
 from raftlog.machine.naming import stored_topology
@@ -59,7 +60,7 @@ Chunks = Collection[bytes | SharedFile]
 
 
 class UpgradeWarning(UserWarning):
-    """The new class is compatible, but should be changed to make the upgrade smoother."""
+    """The new class is compatible, but may drop values, or should be changed to make the upgrade smoother."""
 
 
 class _History(msgspec.Struct):
@@ -301,6 +302,8 @@ def _check(old: type[StateMachine], new: type[StateMachine], history: _History) 
         [answer] = _replayer(new, old, final).replay(ReplayRequest([upgraded], [])).answers
         if answer.fault:
             raise CheckFailed(f"after the commands, {answer.fault}")
+        if text := describe_unmentioned(new):
+            warnings.warn(text, UpgradeWarning, stacklevel=3)
     else:
         _warn_of_version(*schemas)
 

@@ -13,6 +13,7 @@ from contextlib import suppress
 from functools import cache, cached_property
 from typing import Any, Final
 
+from raftlog.machine.applying.migration_check import describe_unmentioned
 from raftlog.machine.code.fingerprint import always_imported
 from raftlog.machine.method import Method
 from raftlog.machine.typed_machine import Machine
@@ -60,6 +61,8 @@ def _mistakes_in(machine: type[Machine], base: type, method: ast.FunctionDef) ->
             "or @query as its first decorator"
         )
         yield method.decorator_list[0].lineno if method.decorator_list else method.lineno, text
+    if method.name == "migrate" and (text := describe_unmentioned(machine)):
+        yield method.lineno, text
     # A class with its own snapshots decides itself what it saves. A node rejects what `__init__` sets wrongly.
     state = machine._state
     if state is None or state is not machine._attributes or method.name == "__init__":

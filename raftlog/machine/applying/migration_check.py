@@ -62,6 +62,25 @@ def migrate_checked(new: StateMachine, old: StateMachine, make_new: Callable[[],
             )
 
 
+def describe_unmentioned(cls: type[StateMachine]) -> str:
+    """Return a warning if `migrate` mentions neither a removed attribute nor an added attribute; else "".
+
+    Only the author knows whether the two are the same attribute under another name and type.
+    """
+    old = cls._predecessor
+    if old is None or cls._state is None or old._state is None or not hasattr(cls, "migrate"):
+        return ""
+    _, named = _names_in_migrate(cls)
+    removed = [name for name in old._state.names if name not in cls._state.names and name not in named]
+    added = [name for name in cls._state.names if name not in old._state.names and name not in named]
+    if not removed or not added:
+        return ""
+    return (
+        f"{cls.name}.migrate mentions neither {', '.join(removed)}, whose values would be lost, nor the new "
+        f"{', '.join(added)}: copy `old.{removed[0]}`, or assign the new attributes to confirm the loss"
+    )
+
+
 def _filled(machine: StateMachine, names: list[str]) -> list[str]:
     """Return those attributes that no longer have their initial values."""
     if not names or (state := machine._state) is None:

@@ -7,7 +7,8 @@ from typing import ClassVar
 
 import pytest
 
-from raftlog import Machine, command
+from raftlog import Machine, check_upgrade, command
+from raftlog.checks.upgrade import UpgradeWarning
 from raftlog.server import load_machine
 
 
@@ -83,4 +84,52 @@ def test_each_mistake_is_reported_with_its_line():
 
 def test_a_correct_class_gets_no_warning(recwarn):
     assert load_machine(f"{__name__}:Careful") is Careful
+    assert not recwarn
+
+
+class Shop(Machine):
+    sold: int = 0
+
+    @command
+    def sell(self) -> None:
+        self.sold += 1
+
+
+class Forgetful(Machine, predecessor=Shop):
+    name = "Shop"
+    version = 2
+    total: float = 0.0
+
+    def migrate(self, old: Shop) -> None:
+        pass
+
+    @command
+    def sell(self) -> None:
+        self.total += 1
+
+
+class Copying(Forgetful, predecessor=Shop):
+    def migrate(self, old: Shop) -> None:
+        self.total += old.sold
+
+
+class Dropping(Forgetful, predecessor=Shop):
+    def migrate(self, old: Shop) -> None:
+        self.total = 0.0
+
+
+def test_a_migration_that_may_forget_an_attribute_is_reported():
+    text = "Shop.migrate mentions neither sold, whose values would be lost, nor the new total"
+    with pytest.warns(RuntimeWarning, match=text) as caught:
+        load_machine(f"{__name__}:Forgetful")
+    assert [linecache.getline(each.filename, each.lineno).split()[:2] for each in caught] == [
+        ["def", "migrate(self,"]
+    ]
+    with pytest.warns(UpgradeWarning, match=text):
+        check_upgrade(Shop, Forgetful)
+
+
+@pytest.mark.parametrize("name", ["Copying", "Dropping"])
+def test_a_migration_that_mentions_either_attribute_gets_no_warning(name, recwarn):
+    check_upgrade(Shop, load_machine(f"{__name__}:{name}"))
     assert not recwarn
