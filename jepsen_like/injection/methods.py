@@ -215,6 +215,9 @@ class ApplicationFaults(ABC, Generic[H]):
         request such as `"Produce"`. Redirects and rejections are skipped, but declared errors are not. A retry by your
         code, or by an HTTP or Kafka library, is a new request: raise `times` to lose it too.
 
+        Without `call`, the fault matches any command, an SQL commit or autocommit write, an HTTP request that is no
+        read, and Kafka's `Produce`, `OffsetCommit`, `TxnOffsetCommit` and `EndTxn`.
+
         Example:
             with app.lose_response(Bank.transfer):  # fails if the block makes no such call
                 pay_invoice(client)

@@ -92,6 +92,10 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
     nodes, without configuration or `coverage combine`. A node that crashes by itself loses its coverage data, and the
     nodes' lines have no dynamic context.
 
+    With several state machines, a number for `shards` or `replicas` applies to the first. Name the others, as in
+    `replicas={"sql": 3}`. In `roles`, a client has one role, a list of roles, or `[]` for none. The fixture issues
+    certificates, but no tokens. An exception of an `outside` function reaches the handler with its class and message.
+
     A shared cluster keeps its state, its applications and its advanced time for later tests, and gets its removed
     nodes back. Under pytest-xdist, each worker has its own clusters.
 

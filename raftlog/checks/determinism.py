@@ -85,8 +85,9 @@ def check_machine(
 
     The checks cannot see what compiled extensions do, or that a command depends on constants such as `sys.platform`
     and `__file__`. Lost digits are found only in a call with a large enough integer, which is generated if the
-    parameter's limit is that high or its name has a word such as `nanos`. If a pydantic validator rejects most
-    generated values, add `Field(examples=[...])`.
+    parameter's limit is that high or its name has a word such as `nanos`. They are not found in SQL, in a value
+    that stays a float, or in a command that only timers call. Only an `invariant` finds a wrong comparison at the
+    exact moment of an expiry. If a pydantic validator rejects most generated values, add `Field(examples=[...])`.
 
     `print`, `logging` and `breakpoint()` act once for each command, not in every replica. Of generated commands, only
     the output of the shrunk log, or else of the last log, is shown.

@@ -331,7 +331,10 @@ class BlockingClient(BlockingCalls):
         return self._run(client.health(timeout))
 
     def pipeline(self) -> "BlockingPipeline":
-        """Create a pipeline, whose commands are applied in call order. Enter the pipeline with `with`."""
+        """Create a pipeline, whose commands are applied in call order. Enter the pipeline with `with`.
+
+        A blocking `call` waits for its result, so use `call_many` to send commands together. See `Client.pipeline`.
+        """
         return BlockingPipeline(_BoundRun(self._threads), self._client.pipeline())
 
     @property

@@ -302,6 +302,10 @@ class Client(Calls):
     def pipeline(self) -> Pipeline:
         """Create a pipeline, whose commands are applied in call order. Close the pipeline before the client.
 
+        The commands are in flight together, and are applied without gaps. After `CallFailed` or `CallUnknown`, you need
+        a new pipeline, but a declared error does not stop it. A pipeline accepts no queries, and all its commands must
+        go to the same state machine.
+
         Example:
             async with client.pipeline() as pipeline:
                 await pipeline.call_many(Journal.write, [("a",), ("b",)])

@@ -64,8 +64,10 @@ class TooManySubscribers(SubscriptionRefused):
 
     A node serves up to 1,024 subscribers, and sends further subscribers to the other nodes. This error comes after a
     few seconds, or after 30 seconds while another node is down. HTTP responds with status 503 and the type
-    `too_many_subscribers`. To make room, let one subscription with a shorter prefix serve several readers, or add
-    nodes.
+    `too_many_subscribers`. A stream that has already begun, such as `/kv-watch` after its initial values, ends with
+    the event `rejected`, whose data is that error. A `LiveCopy` reports the error in `error`, and tries again.
+
+    To make room, let one subscription with a shorter prefix serve several readers, or add nodes.
 
     Example:
         try:

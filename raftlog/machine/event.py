@@ -39,6 +39,8 @@ class Event(msgspec.Struct, array_like=True):
     The class name is the wire id. A later version may append fields with defaults; older subscribers ignore them.
     An event can reach a subscriber before or after the response to its command.
 
+    `emits=` also accepts dataclasses and pydantic models.
+
     A class whose events concern every key that starts with the event's key sets `key_is_prefix: ClassVar[bool] = True`.
     Subscribers to a longer prefix then receive those events too.
 

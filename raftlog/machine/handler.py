@@ -50,7 +50,8 @@ class Delivery:
 
         The call is retried until it has a result or the handler times out. If a later attempt at the same event sends
         an equal command, the command returns its first result and is not applied again. That holds unless the
-        cluster forgets the idempotency key between two attempts. A command that raised a declared error runs again.
+        cluster forgets the idempotency key between two attempts. A command that raised a declared error runs again,
+        but a command that raised an undeclared exception does not.
 
         Raises:
             MachineError: the method raised one of its declared errors.
@@ -115,6 +116,7 @@ def handler(
         name: the name under which the cluster keeps the unhandled events; by default the function's name.
         timeout: the time after which an attempt is cancelled, and counts as failed.
         max_backlog: the number of unhandled events at which the state machine, or the shard, rejects commands as busy.
+            Commands that are already on their way can exceed this number.
 
     Raises:
         MachineRefused: the function or an option is unsuitable.

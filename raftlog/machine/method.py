@@ -262,7 +262,7 @@ def command(
 
     - The log stores field names, private attributes, extra fields and the zone of a datetime. `model_post_init` does
       not run again. Over HTTP, a model has pydantic's JSON, with its aliases and serializers, but an override of
-      `model_dump` does not apply.
+      `model_dump` does not apply. A pydantic dataclass has the JSON of other dataclasses, and also accepts its aliases.
     - Validators and serializers run on the node that serves an HTTP request, with that node's rights. Do not return a
       model whose serializer reads the files or URLs that a caller names.
     - If a validator or a dataclass generates an id, a repeated HTTP request with an `Idempotency-Key` gets
@@ -273,6 +273,8 @@ def command(
     - In your own modules, `model_copy`, `model_construct`, `replace`, `evolve`, `_replace`, `setattr` and assignments
       to a model with nested objects convert each new value to its field's type. A nested dict needs all required
       fields. Other assignments, constructors and changes to containers are not checked.
+    - Your own modules are that of the class, and those that its top-level imports reach. Updates in a module that
+      only a function imports are not checked.
     - If a mistyped value or an unknown field remains in the state, the command fails with `TypeError`, and that
       update is undone. Its other changes stand, unless the class is atomic. Undoing searches the state, so a large
       state pauses; under an `except` that catches `TypeError`, the update raises at once instead.

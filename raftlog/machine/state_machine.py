@@ -68,6 +68,9 @@ class Context:
 
     One object is reused for all commands and is valid only during the call. Store its values, never the object.
 
+    `log_time` counts microseconds since the Unix epoch. It follows the clocks of a majority of the voters, and never
+    decreases. `index` and `ordinal` are the command's log entry and its position in that entry.
+
     Example:
         @command
         def reserve(self, context: Context, seat: str) -> None:

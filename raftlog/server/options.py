@@ -53,6 +53,10 @@ def check_name(name: str) -> None:
 class ServeOptions:
     """The configuration of one node. Construction raises `BadOptions` if the options are invalid.
 
+    `further_machines` maps names to additional state machine classes. `shards` and `replicas` map those names to
+    numbers, which apply when the state machine is added. To join a running cluster, pass
+    `join=Joining(via=addresses)`, from `raftlog.admin`. `Server` describes the other ways to become a member.
+
     Invariant: unless `insecure` is set, a server without TLS listens on loopback only.
 
     Example:

@@ -43,6 +43,10 @@ class Watch:
     removed. Iteration raises the same errors as `Subscription`. In a sharded store, the changes of different shards
     have no order.
 
+    An idle watch is cheap, but a watch that begins with the current values or at `NOW` first reads every shard, and
+    raises `CallFailed` if a read exceeds the client's deadline. So start hundreds of watches a few at a time, or resume
+    them from positions.
+
     Example:
         async for change in Watch(client, "user/"):
             print(change.key, change.value)

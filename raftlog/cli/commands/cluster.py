@@ -160,6 +160,9 @@ def command(
     In a project, [tool.raftlog] in pyproject.toml has the defaults of these flags, and no command needs --dir.
     With a src layout, install your package or set PYTHONPATH=src.
 
+    --reload follows a moved class if exactly one file that you have changed since the start defines it. Before the
+    next start, update --machine or pyproject.toml.
+
     With --json, the nodes are printed as one document as soon as they are serving.
     """
     if reload and faults:

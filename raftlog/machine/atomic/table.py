@@ -41,6 +41,8 @@ class Table(Generic[K, V], MutableMapping[K, V]):
     - A key may have 4 KiB, a row 16 MiB, and the changes of a command 64 MiB (`TableLimitExceeded`).
     - A table must be an attribute of its own, not a part of a value, an argument or a result: return a `copy()`.
     - Assigning a mapping to the attribute replaces all rows, and using the replaced table raises `TypeError`.
+    - `len` reads no rows.
+    - Between calls, a unit test may read and change the rows of a plain instance directly.
     - `Table[int, Order]()` creates a table without a state machine, for tests.
 
     Rules for keys:

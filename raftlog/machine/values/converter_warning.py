@@ -26,7 +26,9 @@ class ConverterWarning(RuntimeWarning):
 
     The client and the node then check a copy of the arguments, with the limits and validators that no converter
     follows. So put a limit after the converter to enforce it on every object. A validator counts as a mere check only
-    if it ends with `return value`.
+    if it ends with `return value`. Such checks run again, so keep them fast. A `BeforeValidator` lifts no limit, and
+    a limit such as `gt=0` still holds for the sign, unless the converter negates its number. A converter must return
+    the annotated type.
 
     Example:
         # FastAPI builds every `Payment`, so the converter has run.

@@ -95,6 +95,10 @@ class Route:
 class HttpRefused(Portable, Exception):
     """An HTTP request ends with an error response, which has this status and message.
 
+    The error's default `type` is `invalid_request` (400), `unauthenticated` (401), `forbidden` (403), `not_found`
+    (404), `result_gone` (410), `precondition_failed` (412), `too_large` (413), `unknown_host` (421),
+    `idempotency_key_reused` (422), `fault` (500), `unavailable` (503) or `outcome_unknown` (504).
+
     Example:
         raise HttpRefused(404, f"there is no key {key!r}", fields={"key": key})
     """

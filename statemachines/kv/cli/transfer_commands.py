@@ -41,7 +41,9 @@ def export(raftlog: Invocation, prefix: str, output: str, format_: str) -> None:
     Other clients may write meanwhile. Each shard has its own instant. The keys pass through a file in TMPDIR.
 
     To move to a store with any other number of shards, stop all writers, export, and import into the new store. Keys
-    get new versions, and watches must start over.
+    get new versions, and watches must start over. Then switch all clients, and any roles that name the store, to the
+    new name. To keep the name instead, stop the readers too, and remove and add the store between export and import;
+    the file is the only copy meanwhile. A cluster's first state machine cannot be removed.
     """
     from tempfile import TemporaryFile
 
