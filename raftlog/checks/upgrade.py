@@ -101,7 +101,8 @@ def check_upgrade(
       member. The fields of a `NamedTuple`, `array_like` struct or event, and a pending timer's parameters, keep their
       order. Removing a member or field that the state uses needs a migration.
     - A new name at an old number or position counts as a rename only if nothing else in that type changes, because
-      several renames could hide a reordering. Rename one per deployment, or approve them together.
+      several renames could hide a reordering. Rename one per deployment, or approve them together. Enum members with
+      text values can all be renamed at once.
     - A new field whose default varies, such as `uuid4`, is rejected even with approval: assign it in a migration.
     - A default cannot change while a stored object lacks that field. Assign the field in a migration, or first deploy
       the class as atomic (a struct without `omit_defaults`), and let such timers and unhandled events end.
@@ -109,7 +110,10 @@ def check_upgrade(
       smallest field or row around the value.
     - A table that keeps its types is linked, and no row is read. Other tables are converted ahead of time, into a
       copy on disk. Without a migration, a key type can change only between an enum or `NamedTuple` and its plain
-      values. A `dict` that becomes a `Table` loses its order of insertion.
+      values. A `dict` that becomes a `Table` loses its order of insertion, also if you go back. A `Table` that becomes
+      a `dict` is loaded into memory.
+    - When a class becomes atomic or stops being so, earlier commands keep their effects. A method that raises after
+      a change, or whose result depends on a dict's order, then behaves differently and needs a new `revision`.
     - In `migrate`, `self.orders = old.open` renames a table, and a loop over `old.open.items()` converts it in
       constant memory if the loop builds new values. Calls wait for the whole loop.
 
@@ -131,8 +135,7 @@ def check_upgrade(
     - It is skipped for a class that has run on the node before, for a class in `__main__` or in raftlog itself, and
       on a node that has no stored sources, such as a new member.
     - If the stored sources cannot be imported or the class is not deterministic, the node starts and logs why.
-    - Data files and installed packages do not count as changes. If they alter results, the node is fenced
-      (`raftlog docs troubleshooting#divergence`).
+    - A change of data files or installed packages is a deployment, but alone does not start this check.
 
     Args:
         old: the previous class, from a copy of its file or renamed in the same file.

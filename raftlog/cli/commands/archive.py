@@ -99,7 +99,7 @@ def command() -> None:
     metavar="MACHINE",
     multiple=True,
     help="Do not archive this state machine, which cannot be the first; may be repeated. A restore creates it empty, "
-    "so leaving out topics also loses their connectors.",
+    "so leaving out topics also loses their connectors. The name covers former and future shards.",
 )
 @click.option("--once", is_flag=True, help="Exit once all writes acknowledged so far are archived.")
 @dry_run_option
@@ -353,7 +353,8 @@ def forget_command(
 
     Archivers skip the range from now on. Whole files are removed, so no moment between the range and the next
     snapshot can be restored. Data that is still in a state machine remains in later snapshots: delete it from the
-    state machine first. Topics keep records until their retention ends. No key is needed.
+    state machine first. Topics keep records until their retention ends. No key is needed. A state machine's name
+    covers all its shards, including those from before and after a split.
 
     While a range that ends in the future lasts, the archive is not confirmed and `raftlog status` warns about it.
     `raftlog archive --once` then reports an incomplete archive, but exits with 0. To resume archiving a range or a

@@ -80,6 +80,9 @@ def command(
     A running node switches to renewed files once they work on a temporary loopback port, with the members that it
     reaches, and on its own gRPC port. A certificate from your own authority must have the node's name, allow server
     authentication and, with --tls-mutual, client authentication. Its key must be RSA, P-256 or P-384.
+
+    Without --tls-mutual, that test cannot show whether the members trust the new certificate. If you replace the
+    authority and the certificates in one step, the running nodes switch once all of them have the new authority.
     """
     try:
         names = [node.name for node in nodes] + [_check_file_name(client) for client in clients]

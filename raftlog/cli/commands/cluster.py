@@ -155,7 +155,8 @@ def command(
 
     A node is restarted after 0.2 seconds, or after a longer backoff if it keeps exiting. Every `topics` state
     machine gets Kafka ports. All ports are on loopback, and open to every user of this host. Other commands find
-    the nodes with --dir, through the file cluster.json.
+    the nodes with --dir, through the file cluster.json. That directory also has each node's data and log output, as
+    in n1 and n1.log.
 
     In a project, [tool.raftlog] in pyproject.toml has the defaults of these flags, and no command needs --dir.
     With a src layout, install your package or set PYTHONPATH=src.

@@ -135,7 +135,8 @@ def remove(invocation: Invocation, names: tuple[str, ...], force: bool, patience
     """Remove members, dead or alive, in one step.
 
     A removed node rejects clients, and stops with exit code 7 after ten election timeouts. A removed leader leads
-    until the removal is committed. The last voter cannot be removed. Nodes that are not members are ignored.
+    until the removal is committed. The last voter cannot be removed. Nodes that are not members are ignored. To reuse
+    the host, wait until the node has stopped, empty its data directory, and join again.
 
     The replicas of placed state machines first move to other nodes, unless the member is down or you give --force.
     """
@@ -207,7 +208,8 @@ def update(
     is also rejected if the cluster could commit nothing until the member has moved.
 
     A leader hands over to a voter with a higher priority once that voter has been healthy for ten election
-    timeouts. A node with priority -1 leads only while no other voter can.
+    timeouts. A node with priority -1 leads only while no other voter can. For topics, a voter that can serve Kafka's
+    clients comes first, whatever its priority.
     """
     if name is None and address is None and priority is None:
         raise click.UsageError("specify what to change: --name, --address or --priority")

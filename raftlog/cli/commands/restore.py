@@ -135,7 +135,8 @@ def command(
     Use --data-dir once on each host of the new cluster, or --dir to create all nodes on this host. Like empty
     nodes, the restored nodes wait for `raftlog init`. They form a new cluster, separate from the old one even if
     that is still running. Nothing is written until the whole state has been verified, and the target directory must
-    be empty. After an interrupted restore, empty the directory and try again.
+    be empty. After an interrupted restore, empty the directory and try again. Each node reads the whole backup, also
+    with --share.
 
     Restore every node from the same backup: `raftlog init` rejects a mixture, because a node with an older state
     could be elected. A restored node ignores --join, and `raftlog status --json` shows its origin. Every node must

@@ -341,7 +341,12 @@ def command(
     With --cluster, a fresh node replaces the member of its name at once if that member had the same address, and
     otherwise after 30 election timeouts of silence. It withdraws if that member returns before the swap. If the
     member is alive for ten election timeouts, the node no longer replaces it unless you restart the node. A
-    learner's successor is a learner. Without --initial-size, a single address only finds a running cluster.
+    learner's successor is a learner, but a drained node's successor is not drained. If the member had half or more of
+    a shard's replicas, the node waits, and all other state machines lack that member too: see `raftlog docs
+    sharding#a-lost-shard`.
+
+    Without --initial-size, a single address in --cluster only finds a running cluster. A DNS name must also resolve to
+    nodes that are not ready, or empty nodes may miss the members and form a second cluster.
 
     A node serves up to 4,096 client connections on all ports, and each needs an open file: a limit of 1,024 files
     allows 904. Allow more files for over ten state machines. A frozen client's connection is closed within 140 s.

@@ -73,7 +73,9 @@ class ConsolePage:
     """A state machine's page in the console, as one visitor sees it now or at a past moment.
 
     The function that `Machine.console_view` names receives a page, runs queries, and adds content. That function
-    runs every few seconds in the node's event loop, so query only a screenful of data.
+    runs every few seconds in the node's event loop, so query only a screenful of data. Reads are linearizable, so the
+    page shows an error while there is no leader. Without a view, it shows the first twelve queries that need no
+    arguments.
 
     If your commands return errors as results, define `explain_rejection(command, result)` in the view's module. It
     gets a command's name and result, and returns a sentence to mark the command as rejected in the list of newest
