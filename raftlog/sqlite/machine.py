@@ -75,7 +75,9 @@ class SqlMachine(Machine):
 
     A command that does not fit on the leader's disk is retried until the client's deadline, and then raises
     `CallFailed`. A write needs space for the pages that it changes or deletes, and twice for the pages that it adds.
-    With over 256 MiB free, it must leave up to 64 MiB spare.
+    With over 256 MiB free, it must leave up to 64 MiB spare. Concurrent writes can still make a committed command too
+    large. If the command then stops all nodes, linearizable reads fail until space returns. A node that has rolled
+    the command back still answers local reads, unless earlier commands of the same log entry have run.
 
     Slow queries outside a write transaction run in the background, and stop when their client has gone. Besides
     `max_query_temp_bytes`, a query stops when its temporary files exceed 4 MiB and the disk is down to a sixteenth of

@@ -56,9 +56,10 @@ class Changes:
     A subscriber that falls 50 million changes behind gets `ChangesLost`: call `Sql.unfollow`, reread the tables and
     subscribe again. If no node answers within the deadline, the loop raises `CallFailed`, and you can start it again.
 
-    A cascade arrives before the change that caused it. To mirror a table, remove the key of `before` if you have it,
-    and then store `after`. `drop table` reports what its cascades change, but not its own rows, and the subscription
-    continues with the next table of that name.
+    A cascade arrives before the change that caused it. If the cascade changes the causing row too, that row's change
+    has the final values in `after`. To mirror a table, remove the key of `before` if you have it, and then store
+    `after`. `drop table` reports what its cascades change, but not its own rows, and the subscription continues with
+    the next table of that name.
 
     Changes can be missing or stale if a `before update` or `before delete` trigger changes the row that fired it, or
     if `raise(fail)` interrupts a cascade and you commit anyway. In the second case, a connector writes a new

@@ -74,6 +74,9 @@ SQLiteStudio, DBeaver, phpLiteAdmin and rqlite work, and so does the SQL that Al
 pragmas such as `journal_mode` are skipped with a notice. A dump lacks the rows of an FTS5 table with content='':
 use `raftlog backup import` for such a database.
 
+A script stops at its first error, and the command says which statements are done. A dump is usually one transaction,
+so load a dump of more than 1 MB into an SQLite file, and convert that file with `raftlog backup import`.
+
 Each of these parts of a script runs atomically, and is limited to 1 MB:
 
 \b

@@ -135,11 +135,13 @@ class Sql(LinkedTables):
 
     A request cannot switch foreign keys halfway. If it needs both values, it runs no actions, and fails if that
     breaks a reference or if `default_foreign_keys` is `off`. A drop whose actions change rows warns with the counts,
-    which omit the changes of triggers.
+    which omit the changes of triggers. The drivers issue a `RuntimeWarning` after the commit, the shell prints the
+    warning, and `execute` returns it in `Rows.warnings`.
 
     The leader first tries a costly write, which doubles its time there, and fails the request if the write exceeds
     `max_query_temp_bytes`. A write is costly if it has `select` or `update ... from`, builds an index, or may fire a
-    trigger that has a `from` clause.
+    trigger that has a `from` clause. This dry run misses a table or trigger that a concurrent request creates. The
+    temporary files of other writes outside a driver's transaction, and of connectors, are not limited.
 
     Example:
         await client.call(Sql.execute, [Statement("create table people (name text)")])

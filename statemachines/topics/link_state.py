@@ -84,10 +84,10 @@ class TableLink(_Link, frozen=True, kw_only=True, tag="table"):
       base64 string). A column that mixes types therefore changes its schema between records. Null has the column's
       declared type, and whole numbers in a `real` or `numeric` column are doubles.
 
-    The link writes a new snapshot when the table's columns change, when the link is recreated or is 50 million
-    changes behind, and when a restore cannot be repaired. It first deletes each key that the topic has and the table
-    lacks. A repair needs the retained changes (`keep_ms`, and at most 10 million), and cannot undo compacted records
-    or more than 64 MiB. Renaming the table counts as dropping it: the link warns until the name exists again.
+    The link writes a new snapshot when the table is rebuilt or its columns change, when the link is recreated or is
+    50 million changes behind, and when a restore cannot be repaired. It first deletes each key that the topic has and
+    the table lacks. A repair needs the retained changes (`keep_ms`, and at most 10 million), and cannot undo compacted
+    records or more than 64 MiB. Renaming the table counts as dropping it: the link warns until the name exists again.
 
     A topic receives the changes of one table, and the changes of different tables have no order. A snapshot must have
     fewer than 50 million rows, including the changes made while it runs. Dropping the table writes a delete for every

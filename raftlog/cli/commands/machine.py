@@ -228,6 +228,7 @@ def split(
     """Shard a state machine, or multiply its shards, while it serves. Shards cannot be merged again.
 
     Begin with --trial, which changes no result, and reports the calls that would fail or change their meaning.
+    The real split ends the trial.
 
     The command first divides a copy of each present shard (a parent), and shows the plan. Then the cluster splits one
     parent at a time, whose calls wait meanwhile. The split continues if you stop the command; repeat the command to

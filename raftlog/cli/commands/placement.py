@@ -165,7 +165,11 @@ def cancel(invocation: Invocation, name: str, dry_run: bool) -> None:
 @_dry_run_option
 @click.pass_obj
 def unpin(invocation: Invocation, name: str, dry_run: bool) -> None:
-    """Let a pinned shard, or all shards of a state machine, be balanced again."""
+    """Let a pinned shard, or all shards of a state machine, be balanced again.
+
+    A split pins the new shards of a pinned shard to the same nodes. With a state machine's name, this command and
+    `placement replicas` also cover the former shards, and the shards that a running split has yet to start.
+    """
     _change(invocation, PlacementChange(unpin=_group_name(name), dry_run=dry_run))
 
 

@@ -128,7 +128,8 @@ class Connection:
     connectors, `Sql.execute` and the commit of `begin concurrent` wait for the lock too, but not for each other. If
     their timeout expires first, all except the driver report an unknown outcome. `pragma busy_timeout` also limits
     the wait. Closing the connection or ending its process frees the lock at once, unless a forked child keeps the
-    socket open. A client that reaches only a follower needs one more write per transaction to get the lock.
+    socket open. A client that reaches only a follower needs one more write per transaction to get the lock. A client
+    without the role `write` never holds the lock.
 
     A read-only transaction reads one of the 100 most recently used states, which may have up to 1 GiB of changes. If
     its state was dropped, the transaction continues only if its earlier results are unchanged.

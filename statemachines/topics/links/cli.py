@@ -170,6 +170,9 @@ def list_links(raftlog: Invocation) -> None:
     The state is new (no node has started the link), snapshot, running, waiting (for a leader) or failed. The lag
     counts the changes of the source database, the entries of the source's log, or the records of the source topic.
     The refused column counts the records that a table rejected, or the changes and events that were truncated.
+
+    Every broker exports these figures as the metrics raftlog_link_lag, raftlog_link_delivered and
+    raftlog_link_refused, with the label `link`. raftlog_link_stopped is 1 unless the state is snapshot or running.
     """
     with raftlog.connect(Topics) as client:
         _show(raftlog, client.call(Topics.links))
