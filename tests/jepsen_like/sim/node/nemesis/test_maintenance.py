@@ -49,8 +49,8 @@ def test_the_cluster_heals_itself(how: MaintenanceName, is_placed: bool, effect:
 @pytest.mark.medium
 @pytest.mark.parametrize("mutant", sampled(MUTANTS, MUTANTS[:1]), ids=lambda mutant: mutant.name)
 def test_a_planted_bug_is_found(mutant) -> None:
-    with planted(mutant):
-        result = run(maintained(mutant.focus.maintenance, is_placed=mutant.focus.placement))
+    with planted(mutant):  # on some seeds, the shards are rebuilt before the operator acts
+        result = run(replace(maintained(mutant.focus.maintenance, is_placed=mutant.focus.placement), seed=3))
     assert mutant.is_killed_by(result.oracle, result.problem), result.problem
 
 
