@@ -9,8 +9,11 @@ from typing import Final
 
 import click
 
+from raftlog.util.syntax_trees import attribute_docstrings
+
 MODULE_ROW: Final = re.compile(r"^- `([\w.]+)`:", re.MULTILINE)
 """Finds the public modules in the page `reference`."""
+_PYDOC: Final = "python -m pydoc"
 _PACKAGES: Final = ("raftlog", "statemachines", "jepsen_like")
 
 
@@ -26,29 +29,32 @@ def command_helps(context: click.Context) -> Iterator[tuple[str, str]]:
 
 
 def docstrings(modules: Iterable[str]) -> Iterator[tuple[str, str]]:
-    """Yield the dotted name and the docstring of modules, their public names, and the methods of those, each once."""
+    """Yield the place and the docstring of modules, their public names, and the members of those, each once."""
     seen: set[str] = set()
     for module in modules:
         with suppress(ImportError):  # an extra is missing
-            for name, value in _public_values(module):
-                if isinstance(text := value.__doc__, str) and text not in seen:
+            for name, text in _public_docstrings(module):
+                if isinstance(text, str) and text not in seen:
                     seen.add(text)
                     yield name, inspect.cleandoc(text)
 
 
-def _public_values(path: str) -> Iterator[tuple[str, object]]:
-    yield path, (module := import_module(path))
+def _public_docstrings(path: str) -> Iterator[tuple[str, str | None]]:
+    yield f"{_PYDOC} {path}", (module := import_module(path)).__doc__
     own = [name for name, value in vars(module).items() if getattr(value, "__module__", "") == path]
     for name in getattr(module, "__all__", own):
         if name.startswith("_") or not _is_ours(value := getattr(module, name)):
             continue
-        yield f"{path}.{name}", value
+        yield f"{_PYDOC} {path}.{name}", value.__doc__
         for base in filter(_is_ours, value.__mro__ if isinstance(value, type) else ()):
+            for member, text in attribute_docstrings(base):
+                if not member.startswith("_"):  # pydoc does not show these, so a hit has the whole text
+                    yield f"{path}.{name}.{member}", " ".join([f"`{member}`:", *text.split()])
             for member in vars(base):
                 if member == "__init__" or not member.startswith("_"):
                     found = getattr(value, member, None)
-                    if isinstance(found, property) or _is_ours(found):
-                        yield f"{path}.{name}.{member}", found
+                    if _is_ours(found.fget if isinstance(found, property) else found):
+                        yield f"{_PYDOC} {path}.{name}.{member}", found.__doc__
 
 
 def _is_ours(value: object) -> bool:

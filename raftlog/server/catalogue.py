@@ -3,12 +3,9 @@
 Every entry is read from the source that defines it, so the catalogue cannot fall behind the code.
 """
 
-import ast
-import inspect
 import re
 from collections.abc import Iterator
 from enum import StrEnum
-from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
@@ -16,6 +13,7 @@ from raftlog.node.conditions import Notice, Problem
 from raftlog.node.skipped_checks import KNOWN_CHECKS
 from raftlog.server.http.metrics import ServerMetrics, families
 from raftlog.util.log_events import LogEvent
+from raftlog.util.syntax_trees import attribute_docstrings
 
 _ALERTS = Path(__file__).parent / "http" / "monitoring" / "alerts.yml"
 _TEMPLATE = re.compile(r"\{\{[^$]*\$(?:labels\.)?(\w+).*?\}\}")
@@ -69,12 +67,5 @@ def _alerts() -> Iterator[CatalogueEntry]:
 
 
 def _members(section: str, names: type[StrEnum]) -> Iterator[CatalogueEntry]:
-    """Yield the members that have a docstring, which Python keeps only in the source."""
-    (definition,) = ast.parse(inspect.getsource(names)).body
-    assert isinstance(definition, ast.ClassDef)
-    for statements in pairwise(definition.body):
-        match statements:
-            case ast.Assign(targets=[ast.Name(id=member)]), ast.Expr(value=ast.Constant(value=str(text))):
-                yield CatalogueEntry(section, names[member].value, " ".join(text.split()))
-            case _:
-                pass
+    for member, text in attribute_docstrings(names):
+        yield CatalogueEntry(section, names[member].value, " ".join(text.split()))

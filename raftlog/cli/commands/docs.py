@@ -216,7 +216,7 @@ def _searchable_texts() -> Iterator[tuple[str, str]]:
     )
     yield from ((entry.name, f"{entry.name}: {entry.text}") for entry in catalogue_entries())
     modules = [*MODULE_ROW.findall(find_page("reference").read()), *_CITED_MODULES]
-    yield from ((f"python -m pydoc {name}", text) for name, text in docstrings(modules))
+    yield from docstrings(modules)
     yield from sections(page for page in pages() if page.part == _CONTRIBUTORS)
 
 
