@@ -3,6 +3,7 @@
 import sqlite3
 import weakref
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -148,6 +149,19 @@ class RuledConnection:
     def reset_last_rowid(self) -> None:
         """Reset `last_insert_rowid()` and `changes()`, whose earlier values a restored replica would not know."""
         self.execute_own("insert or replace into temp.raftlog_zero values (0)")
+
+    @contextmanager
+    def kept_counters(self) -> Iterator[None]:
+        """Restore `changes()` and `last_insert_rowid()` after the block, unless the block raises."""
+        [(changes, last_rowid)] = self.execute_own(self.uncached("select changes(), last_insert_rowid()"))
+        yield
+        self.execute_own("delete from temp.raftlog_zero")
+        if not changes:  # the statement below then inserts no row
+            self.execute_own(f"insert into temp.raftlog_zero values ({last_rowid})")
+        self.execute_own(
+            f"with recursive counter(n) as (select 1 union all select n + 1 from counter limit {changes}) "
+            f"insert or replace into temp.raftlog_zero select {last_rowid} from counter"
+        )
 
     def reset_limits(self) -> None:
         """Return to the ordinary limits, and count growth from the present size of the database."""

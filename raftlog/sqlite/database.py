@@ -255,6 +255,10 @@ class Database:
         """Enable recursive triggers in the block, so that triggers also fire for rows that `or replace` deletes."""
         return self._statements.recursive_triggers()
 
+    def kept_counters(self) -> AbstractContextManager[None]:
+        """Hide the block's writes from `changes()` and `last_insert_rowid()`."""
+        return self._connection.kept_counters()
+
     def drawing(
         self, time: Micros, seed: int, number: int, pragmas: Sequence[str] = ()
     ) -> AbstractContextManager[None]:

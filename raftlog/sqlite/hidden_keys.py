@@ -21,11 +21,6 @@ _CLAUSE = re.compile(
     r"(?:on (?:delete|update|insert) (?:set |no )?\w+ |match [^ ]+ )*(?:(?:not )?deferrable (?:initially \w+ )?)?"
 )
 """A foreign key, in a text in which a space follows each token."""
-_SET_COUNTERS = """
-    with recursive counter(n) as (select 1 union all select n + 1 from counter limit {})
-    insert or replace into temp.raftlog_zero select {} from counter
-"""
-"""Sets `changes()` and `last_insert_rowid()`."""
 
 
 @contextmanager
@@ -70,16 +65,15 @@ def without_keys(definition: str, parents: Collection[str]) -> str:
 def _define(connection: RuledConnection, definitions: Mapping[str, str]) -> None:
     """Replace the definitions of those tables that still exist."""
     run = connection.execute_own
-    [counters] = run(connection.uncached("select changes(), last_insert_rowid()")).fetchall()
-    run("savepoint raftlog_flush")  # virtual tables write their buffers, before the reload disconnects them
-    run("release raftlog_flush")
-    run(connection.uncached("pragma writable_schema = on"))
-    for table, sql in definitions.items():
-        name, text = quoted(table, "'"), quoted(sql, "'")
-        run(f"update sqlite_schema set sql = {text} where type = 'table' and name = {name}")
-    _load_schema(connection)
-    run("delete from temp.raftlog_zero")
-    run(_SET_COUNTERS.format(*counters))
+    with connection.kept_counters():
+        # Make virtual tables write their buffers, before the reload disconnects them.
+        run("savepoint raftlog_flush")
+        run("release raftlog_flush")
+        run(connection.uncached("pragma writable_schema = on"))
+        for table, sql in definitions.items():
+            name, text = quoted(table, "'"), quoted(sql, "'")
+            run(f"update sqlite_schema set sql = {text} where type = 'table' and name = {name}")
+        _load_schema(connection)
 
 
 def _load_schema(connection: RuledConnection) -> None:

@@ -20,6 +20,7 @@ from statemachines.sql.change_recorder import (
 )
 from statemachines.sql.errors import SqlError
 from statemachines.sql.subscribers import (
+    GAP,
     INTERNAL_TABLES,
     MAX_CHANGES,
     MAX_SCAN,
@@ -120,6 +121,7 @@ class FollowedTables(SqlMachine):
         """Return a subscriber's next changes after a position. If there are none, wait up to 5 seconds for one."""
         subscriber = self._subscriber(name)
         page = read_page(self.db, subscriber, max(after, subscriber.position))
+        _stop_at_gap(page, name)
         if not page.rows and page.position - after < _MAX_PAGE_ROWS and self.db.recorder is not None:
             self._recorder.wait(name, retained_range(self.db)[1])
         return page
@@ -224,6 +226,25 @@ def read_page(db: Database, subscriber: Subscriber, after: int, kinds: tuple[int
         page.rows, page.is_long = [_without_texts(db, sql, tables)], True
     page.position = cast(int, page.rows[-1][0])
     return page
+
+
+def _stop_at_gap(page: ChangesPage, name: str) -> None:
+    """End a page before its first `GAP`, so that the subscriber `name` receives all earlier changes.
+
+    Raises:
+        SqlError: the page begins with a gap.
+    """
+    at = next((at for at, row in enumerate(page.rows) if row[2] == GAP), None)
+    if at is None:
+        return
+    position, layout = cast(list[int], page.rows[at][:2])
+    if at == 0:
+        raise SqlError(
+            f"a change of {page.tables[layout].name} may be missing, because raise(fail) may have interrupted a "
+            f"cascade: read the table again, and call `Sql.confirm` with {name!r} and {position} to continue",
+            0,
+        )
+    page.rows, page.position = page.rows[:at], position - 1
 
 
 def _without_texts(db: Database, sql: str, tables: dict[int, ChangedTable]) -> list[Value]:

@@ -8,19 +8,20 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 
-from raftlog import AnswerLater, Database
+from raftlog import AnswerLater, Database, SqlStatement
 from statemachines.sql.links.replaced_tables import note_removal
 from statemachines.sql.links.sources import add_source_triggers, recorded_sources, request_snapshot
 from statemachines.sql.links.trigger_bodies import STORED_ROW, trigger_bodies
 from statemachines.sql.subscribers import (
     DELETE,
+    GAP,
     INTERNAL_TABLES,
     followed_tables,
     layout_id,
     old_and_new_columns,
 )
 from statemachines.sql.values import quoted
-from statemachines.sql.write_graph import EXACT_CAPTURE_LEVEL, WriteGraph, is_capture_exact
+from statemachines.sql.write_graph import EXACT_CAPTURE_LEVEL, MARKS_GAPS_LEVEL, WriteGraph, is_capture_exact
 
 _MAX_COLUMNS = 990
 """The column limit of a followed table. A change stores each column twice, and SQLite allows 2,000 columns."""
@@ -67,9 +68,8 @@ class ChangeRecorder:
             with db.recursive_triggers() if replaces else nullcontext():
                 return self._change_schema(db, sql, work) if statement.changes_schema else work()
         except sqlite3.IntegrityError as error:
-            is_raised = getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_CONSTRAINT_TRIGGER
-            if is_exact and is_raised and statement.changes_rows:
-                self._recover_from_failure(db, statement.table.lower())
+            if is_exact and statement.changes_rows:
+                self._recover_from_failure(db, statement, getattr(error, "sqlite_errorcode", 0))
             raise
 
     def forget_schema(self) -> None:
@@ -149,18 +149,57 @@ class ChangeRecorder:
         with self.paused():
             return any(name.lower() in replaced for (name,) in db.execute(select).fetchall())
 
-    def _recover_from_failure(self, db: Database, table: str) -> None:
-        """Start a new snapshot of each source in which a failed statement may have left an unrecorded change."""
-        is_rolled_back = not db.execute_internal("").connection.in_transaction
-        if is_rolled_back or not (tables := WriteGraph(db).interruptible(table)):
+    def _recover_from_failure(self, db: Database, statement: SqlStatement, code: int) -> None:
+        """Handle a failed statement that may have left an unrecorded change. `code` is SQLite's error code.
+
+        Each affected source starts a new snapshot, and subscribers get a `GAP`.
+        """
+        marks_gaps = db.agreed_level >= MARKS_GAPS_LEVEL
+        is_raised = code == sqlite3.SQLITE_CONSTRAINT_TRIGGER
+        if not (is_raised or (marks_gaps and code == sqlite3.SQLITE_CONSTRAINT_FOREIGNKEY)):
             return
-        with self.paused(), db.part():
+        if not db.execute_internal("").connection.in_transaction:  # everything is rolled back
+            return
+        graph = WriteGraph(db)
+        if not (tables := graph.interruptible(statement.table.lower())):
+            return
+        has_gap = marks_gaps and _may_be_half_done(db, graph, statement, is_raised=is_raised)
+        if not (is_raised or has_gap):
+            return
+        with self.paused(), db.kept_counters() if marks_gaps else nullcontext(), db.part():
+            if has_gap:
+                for _, layout, _ in _layouts(db, followed_tables(db) & tables):
+                    db.execute("insert into raftlog_changes (layout, kind) values (?, ?)", (layout, GAP))
             sources = [source for source in recorded_sources(db) if source.name.lower() in tables]
             for source in sources:
                 request_snapshot(db, source)
             if sources:
                 remove_triggers(db)
                 add_triggers(db)
+
+
+def _may_be_half_done(db: Database, graph: WriteGraph, statement: SqlStatement, *, is_raised: bool) -> bool:
+    """Return False if the statement that has just failed, in a trigger or on a foreign key, has left no change."""
+    table = statement.table.lower()
+    writes_early = statement.replaces_rows or graph.writes_early(table)
+    if is_raised:
+        # `raise(abort)` has the same error code as `raise(fail)`, but resets `changes()`.
+        return writes_early or bool(db.execute_internal("select changes()").fetchall()[0][0])
+    only_inserts = statement.main_verb == "insert" and not statement.contains("do update")
+    if only_inserts and not (writes_early or graph.has_writing_triggers(table)):
+        return False
+    # If `raise(fail)` leaves rows without their parent, SQLite reports the foreign key instead and resets `changes()`,
+    # but may not undo the statement. Only those rows distinguish that case from an ordinary violation.
+    for name in sorted(graph.reached(table)):
+        orphans = f"select 1 from pragma_foreign_key_check({quoted(name, chr(39))}) limit 1"
+        try:
+            if db.execute_internal(orphans).fetchall():
+                return True
+        except sqlite3.OperationalError as error:
+            # The graph can name a table that does not exist, or whose foreign key is malformed.
+            if error.sqlite_errorcode != sqlite3.SQLITE_ERROR:
+                raise
+    return False
 
 
 def reentrant_tables(db: Database, tables: set[str]) -> set[str]:

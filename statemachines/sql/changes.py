@@ -61,9 +61,13 @@ class Changes:
     `after`. `drop table` reports what its cascades change, but not its own rows, and the subscription continues with
     the next table of that name.
 
-    Changes can be missing or stale if a `before update` or `before delete` trigger changes the row that fired it, or
-    if `raise(fail)` interrupts a cascade and you commit anyway. In the second case, a connector writes a new
-    snapshot.
+    Changes can be missing or stale if a `before update` or `before delete` trigger changes the row that fired it.
+
+    If `raise(fail)` interrupts a cascade and you commit anyway, SQLite keeps the change that caused the cascade, but
+    does not report it. From feature level 11 on, the loop delivers all earlier changes, and then raises an `SqlError`
+    that names the table and a position: reread the table, pass that position to `Sql.confirm`, and start the loop
+    again. The database cannot always tell whether a change is missing, and raises the error when in doubt. A
+    connector writes a new snapshot instead. To avoid all this, use `raise(abort)`.
 
     Following a table has these effects:
 
@@ -107,7 +111,8 @@ class Changes:
 
         Raises:
             ChangesLost: the subscriber fell so far behind that its changes were deleted.
-            SqlError: a table does not exist, the subscriber was removed, or the database was replaced.
+            SqlError: a table does not exist, the subscriber was removed, the database was replaced, or a change may
+                be missing.
             CallFailed, CallUnknown: no node responded. It is safe to retry.
         """
         if self._position is None:

@@ -17,6 +17,8 @@ INTERNAL_TABLES = (
 )
 INSERT, UPDATE, DELETE = 1, 2, 3
 """The values of the column `kind` in `raftlog_changes`."""
+GAP = 7
+"""The kind of a marker without values: a change of its table may be missing here. Sources use the kinds 4 to 6."""
 _CREATE = (
     "create table raftlog_subscribers (name text primary key, tables text, position integer, lost integer)",
     "create table raftlog_layouts (id integer primary key, name text, columns text)",

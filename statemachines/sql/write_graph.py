@@ -13,10 +13,14 @@ from raftlog import Database
 
 EXACT_CAPTURE_LEVEL = 10
 """The feature level from which the recorded changes always add up to a table's rows."""
+MARKS_GAPS_LEVEL = 11
+"""The feature level from which subscribers learn that `raise(fail)` may have hidden a change."""
 _SCHEMA = """
     select cast(json_group_array(json_array(kind, name, detail)) as blob) from (
         select 'trigger' as kind, tbl_name as name, sql as detail from sqlite_schema
         where type = 'trigger' and name not like 'raftlog~_changes~_%' escape '~'
+        union all
+        select 'table', name, sql from sqlite_schema where type = 'table' and sql like '%conflict%replace%'
         union all
         select 'action', reference."table", child.name
         from sqlite_schema child, pragma_foreign_key_list(child.name) reference
@@ -40,6 +44,7 @@ class WriteGraph:
         self._triggers = defaultdict[str, set[str]](set)
         self._replaces = defaultdict[str, set[str]](set)
         self._failing = set[str]()
+        self._writing_early = set[str]()
         # A restarted node reads the schema when its peers do not, so the read must not count as the command's steps.
         ((schema,),) = db.execute_internal(_SCHEMA).fetchall()
         for kind, name, detail in msgspec.json.decode(schema.decode(errors="replace")):
@@ -47,10 +52,15 @@ class WriteGraph:
             if kind == "action":
                 self._actions[table].add(detail.lower())
                 continue
+            if kind == "table":
+                self._writing_early.add(table)
+                continue
             trigger = db.classify(detail, level=EXACT_CAPTURE_LEVEL)
-            self._triggers[table].update(
-                _written([trigger.unquoted(token).lower() for token in trigger.tokens()])
-            )
+            words = [trigger.unquoted(token).lower() for token in trigger.tokens()]
+            self._triggers[table].update(_written(words))
+            # The timing follows `create trigger NAME`. Search only the body, because `update` is also an event.
+            if words[3] != "after" and any(_written(words[words.index("begin") - 2 :])):
+                self._writing_early.add(table)
             self._replaces[table].update(target.lower() for _, target in trigger.replaced_tables())
             if trigger.contains("fail"):
                 self._failing.add(table)
@@ -61,8 +71,18 @@ class WriteGraph:
 
     def interruptible(self, table: str) -> set[str]:
         """Return the tables in which a write to `table` can change a row, and `raise(fail)` then skip its triggers."""
-        reached = _closure([table], self._actions, self._triggers)
-        return {name for name in reached if self._failing & self._reached_by_actions(name)}
+        return {name for name in self.reached(table) if self._failing & self._reached_by_actions(name)}
+
+    def reached(self, table: str) -> set[str]:
+        """Return `table`, and the tables that a write to `table` can change."""
+        return _closure([table], self._actions, self._triggers)
+
+    def has_writing_triggers(self, table: str) -> bool:
+        return bool(self._triggers.get(table))
+
+    def writes_early(self, table: str) -> bool:
+        """Return whether a trigger or `on conflict replace` can change rows before a statement's first own row."""
+        return table in self._writing_early
 
     def replaced_indirectly(self, table: str | None = None) -> set[str]:
         """Return the tables whose writes can inherit a trigger's `or replace`, after a write to `table` or to any."""

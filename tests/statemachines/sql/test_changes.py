@@ -1,5 +1,6 @@
 """Subscribers get each committed change once, in order, with the row before and after."""
 
+import re
 import sqlite3
 from collections.abc import Sequence
 from typing import Any
@@ -153,6 +154,86 @@ def test_changes_of_triggers_and_cascades_follow_their_cause(client: LocalClient
             reverse=changes[2].table == "t",  # type: ignore[union-attr]
         ),
     ]
+
+
+GUARD = "create trigger guard after delete on child begin select raise(fail, 'no'); end"
+CHILD = f"create table child (t references t on delete cascade); insert into child values (1); {GUARD}"
+
+
+@pytest.mark.parametrize(
+    "schema, write",
+    [
+        ("select 1", "delete from t where id = 1"),
+        # In the other cases, SQLite counts no changed row.
+        (
+            "create trigger g before delete on child begin select raise(fail, 'no'); end",
+            "delete from t where id = 1",
+        ),
+        ("select 1", "replace into t values (9, 10, '')"),
+        (
+            "create table u (n); create trigger g before insert on u begin delete from t where id = 1; end",
+            "insert into u values (1)",
+        ),
+        (
+            (
+                "create table u (n unique on conflict replace); insert into u values (10), (20);"
+                "drop trigger guard; delete from child; drop table t;"
+                f"{GUARD}; create table t (id integer primary key, n references u (n) on delete cascade, note);"
+                "insert into t values (1, 10, 'a'); insert into child values (1)"
+            ),
+            "insert into u values (10)",
+        ),
+    ],
+)
+def test_a_subscriber_stops_where_a_cascade_was_interrupted(
+    client: LocalClient, schema: str, write: str
+) -> None:
+    run(client, CHILD, schema, "create table other (n)")
+    stream, unaffected = follow(client), follow(client, "other", name="other")
+    with connect(client, foreign_keys="on") as connection:
+        connection.execute("insert into t values (30, null, 'earlier')")
+        with pytest.raises(sqlite3.IntegrityError):
+            connection.execute(write)
+        assert connection.execute("select last_insert_rowid() from t where id = 30").fetchall() == [(30,)]
+        connection.execute("insert into t values (40, null, 'later')")
+        assert connection.execute("select * from t where id = 1").fetchall() == []
+    assert step(stream) == Change(1, "t", None, {"id": 30, "n": None, "note": "earlier"})
+    for _ in range(2):
+        with pytest.raises(SqlError, match="a change of t may be missing") as raised:
+            step(stream)
+    client.call(Sql.confirm, "mailer", int(re.findall(r"\d+", raised.value.reason)[-1]))
+    assert rest(stream) == [(None, (40, None, "later"))]
+    assert rest(unaffected) == []
+
+
+@pytest.mark.parametrize(
+    "write", ["delete from t where id = 2", "update t set note = 'x'", "update t set id = 9 where id = 1"]
+)
+def test_a_failure_that_leaves_no_change_stops_no_subscriber(client: LocalClient, write: str) -> None:
+    run(
+        client,
+        CHILD,
+        "create trigger g after delete on t begin update child set t = t; select raise(abort, 'no'); end",
+        "create trigger h before update of note on t begin select raise(fail, 'no'); end",
+    )
+    stream = follow(client)
+    with connect(client, foreign_keys="on") as connection:
+        with pytest.raises(sqlite3.IntegrityError):
+            connection.execute(write)
+        connection.execute("insert into t values (3, 30, '')")
+    assert rest(stream) == [(None, (3, 30, ""))]
+
+
+def test_an_interrupted_cascade_that_is_rolled_back_stops_no_subscriber(client: LocalClient) -> None:
+    run(client, CHILD)
+    stream = follow(client)
+    with connect(client, foreign_keys="on") as connection:
+        connection.execute("insert into t values (3, 30, '')")
+        connection.execute("savepoint s")
+        with pytest.raises(sqlite3.IntegrityError):
+            connection.execute("delete from t")
+        connection.execute("rollback to s")
+    assert rest(stream) == [(None, (3, 30, ""))]
 
 
 def test_tables_may_change_while_they_are_followed(client: LocalClient) -> None:

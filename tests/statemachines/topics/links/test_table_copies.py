@@ -1,12 +1,13 @@
 """A table that is filled from the topic of another table equals that table, whatever happens to the source."""
 
 import asyncio
+from contextlib import nullcontext
 
 import msgspec
 import pytest
 
 from raftlog.core.versions import LEVEL
-from statemachines.sql import Sql
+from statemachines.sql import Sql, SqlError
 from statemachines.sql.link_commands import UNAVAILABLE
 from statemachines.sql.links import sources
 from statemachines.sql.transaction_steps import Step, Transaction
@@ -344,14 +345,28 @@ async def test_replicas_replace_the_triggers_of_an_earlier_level_together(kind):
     await assert_equal(world)
 
 
-async def test_a_copy_gets_what_a_failed_cascade_leaves():
+@pytest.mark.parametrize("timing", ["before", "after"])
+async def test_a_copy_gets_what_a_failed_cascade_leaves(timing):
     world = await copied(
-        f"{CHILD} create trigger g after delete on child begin select raise(fail, 'no'); end"
+        f"{CHILD} create trigger g {timing} delete on child begin select raise(fail, 'no'); end"
     )
-    (answer,) = world.groups["sql"].run(Sql.transact, Transaction(1, world.time), [Step("delete from t")])
+    (answer,) = world.groups["sql"].run(
+        Sql.transact, Transaction(1, world.time), [Step("delete from t where id = 1")]
+    )
     assert answer.failure
     assert world.rows(ALL) == [[2, "b"]]
     await assert_equal(world)
+
+
+@pytest.mark.parametrize("level", [10, 11])
+async def test_an_interrupted_cascade_stops_subscribers_from_level_11_on(level):
+    world = await copied(
+        f"{CHILD} create trigger g after delete on child begin select raise(fail, 'no'); end", level
+    )
+    world.groups["sql"].run(Sql.transact, Transaction(1, world.time), [Step("delete from t")])
+    world.sql("insert into t values (3, 'c')")
+    with pytest.raises(SqlError, match="may be missing") if level == 11 else nullcontext():
+        world.groups["sql"].run(Sql.changes, "mirror", 0)
 
 
 async def test_a_new_link_moves_rows_to_the_partitions_of_a_grown_topic():
