@@ -46,7 +46,7 @@ _NO_SCHEMAS = (
     "types: set schemas.enable=true in Kafka Connect"
 )
 _LOST_TOMBSTONES = (
-    "the connector was further behind than delete.retention.ms, so the table may keep rows that were "
+    "the connector may have been further behind than delete.retention.ms, so the table may keep rows that were "
     "deleted meanwhile: empty the table and create the connector again"
 )
 _UNDONE = (
@@ -83,7 +83,10 @@ class Offsets(msgspec.Struct, frozen=True):
     awaits_table: bool = False
     """Whether the table is missing, and the records from `next` on suffice to create and fill it."""
     time: int = 0
-    """The log time of the topics at the last delivery, in milliseconds."""
+    """A log time of the topics, in milliseconds, at which compaction had not yet seen the records from `next` on.
+
+    The link's start also counts: a tombstone that compaction saw earlier has no older records left to delete.
+    """
     key_use: int = 0
     """The `KeyUse` of the records so far."""
 
@@ -108,8 +111,6 @@ class TableSink(Worker[FillLink, Cursor]):
     _reported_before: set[tuple[int, int]] | None = None
     _announced_key: Sequence[str] = ()
     """The last `Origin.next_key` that was handled."""
-    _absence_ms = 0
-    """How long the link had been inactive when this worker started. Reset to 0 once the worker catches up."""
     _deleted_key: bytes | None = None
     """The key of the previous record, if that was a deletion by a link. Its tombstone comes next."""
 
@@ -121,24 +122,31 @@ class TableSink(Worker[FillLink, Cursor]):
         await self._handle_replacement()
         while True:
             await self._report_refusals()
+            now = self._now
             bounds = await self.bounds(self.link.topic)
             spans = {at: range(self._offsets.next.get(at, 0), read.stable) for at, read in enumerate(bounds)}
             self._report(spans)
             if not (pending := {at: span for at, span in spans.items() if span}):
-                self._absence_ms = 0
                 await self._refill_if_dropped()
                 await self.sleep()
+                self._note_caught_up(self._now)  # the first new record ends the sleep
                 continue
             await self._load_table()
             async for records, ends in in_source_order(self._read_from, pending):
                 await self._fill(records, ends)
                 self._report(pending)
+            self._note_caught_up(now)
+
+    def _note_caught_up(self, time: int) -> None:
+        """Note that no unread record is older than the log time `time`. The next delivery stores the time."""
+        self._offsets = msgspec.structs.replace(self._offsets, time=time or self._offsets.time)
 
     async def _resume(self) -> None:
         """Load the position from the database. After a restore, rewind to where the restored topic ended."""
         sink = await self.other_end.call(Sql.open_sink, self.state.id, self.topics.node.machine_name)
         self._step, self._offsets = sink.step, decode_cursor(Offsets, sink.cursor)
-        self._absence_ms = self._now - self._offsets.time if self._offsets.time else 0
+        if not (self._offsets.time and self._offsets.next):
+            self._note_caught_up(self._now)
         cursor, ends = self.cursor, [read.end for read in await self.bounds(self.link.topic)]
         if sink.step and self._offsets.cluster != self.cluster:
             await self._rewind(self._ends_at_restore(ends))
@@ -240,7 +248,7 @@ class TableSink(Worker[FillLink, Cursor]):
             )
             self._offsets = msgspec.structs.replace(self._offsets, warning=warning)
         records, end = await self.read(self.link.topic, partition, max(offset, start))
-        if offset and self._absence_ms > 0 and len(records) < end - max(offset, start):
+        if offset and self._offsets.time and len(records) < end - max(offset, start):
             await self._check_tombstones()
         return records, end
 
@@ -248,9 +256,8 @@ class TableSink(Worker[FillLink, Cursor]):
         """Warn if a gap in the offsets may stand for tombstones that compaction has removed."""
         (topic,) = await self.topics.call(Topics.topics, [self.link.topic])
         settings = DEFAULTS | topic.settings
-        if "compact" in settings["cleanup.policy"] and self._absence_ms > int(
-            settings["delete.retention.ms"]
-        ):
+        behind_ms = self._now - self._offsets.time
+        if "compact" in settings["cleanup.policy"] and behind_ms > int(settings["delete.retention.ms"]):
             self._offsets = msgspec.structs.replace(self._offsets, warning=_LOST_TOMBSTONES)
 
     @property
@@ -457,7 +464,6 @@ class TableSink(Worker[FillLink, Cursor]):
             old_offsets,
             next=old_offsets.next | offsets,
             delivered=old_offsets.delivered + count,
-            time=self._now or old_offsets.time,
             key_use=int(self._writer.key_use),
             warning=self._writer.warning or old_offsets.warning,
         )

@@ -272,6 +272,34 @@ async def test_a_copy_warns_if_it_may_have_missed_tombstones(hours, monkeypatch)
     assert ("delete.retention.ms" in world.status("in").warning) == (hours > 24)
 
 
+@pytest.mark.parametrize(
+    "idle_hours, hours_per_record, warns", [(0, 9, True), (0, 7, False), (100, 0, False)]
+)
+async def test_a_slow_copy_warns_if_it_may_have_missed_tombstones(
+    idle_hours, hours_per_record, warns, monkeypatch
+):
+    async def read(self, topic, partition, offset):
+        """Return one record at a time, and no tombstone."""
+        records, _ = await super(TableSink, self).read(topic, partition, offset)
+        record = next(record for record in records if record.message.value is not None)
+        world.time += hours_per_record * 3_600_000_000
+        return [record], record.offset + 1
+
+    world = FakeLinkCluster()
+    world.topics.run(Topics.create, "t", 1, {"cleanup.policy": "compact"})
+    world.sql(CREATE, db="copy")
+    world.fill()
+    world.produce((b"1", {"id": 1}))
+    async with world.running():
+        await asyncio.sleep(3)
+        monkeypatch.setattr(TableSink, "read", read)
+        world.time += idle_hours * 3_600_000_000
+        world.produce((b"2", {"id": 2}), (b"3", {"id": 3}), (b"1", None), (b"4", {"id": 4}))
+        await asyncio.sleep(3)
+    assert world.rows("select id from t", "copy") == [[1], [2], [3], [4]]
+    assert ("delete.retention.ms" in world.status("in").warning) == warns
+
+
 SELF_REFERENCE = """
     create table t (id text not null primary key, name references t on update cascade);
     insert into t values ('admin', 'admin'), ('ada', 'admin')
