@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 
 from raftlog import AnswerLater, Database, SqlStatement
+from statemachines.sql.links.columns import unique_keys
 from statemachines.sql.links.replaced_tables import note_removal
 from statemachines.sql.links.sources import add_source_triggers, recorded_sources, request_snapshot
 from statemachines.sql.links.trigger_bodies import STORED_ROW, trigger_bodies
@@ -26,6 +27,8 @@ from statemachines.sql.write_graph import EXACT_CAPTURE_LEVEL, MARKS_GAPS_LEVEL,
 _MAX_COLUMNS = 990
 """The column limit of a followed table. A change stores each column twice, and SQLite allows 2,000 columns."""
 _OWN_TRIGGERS = "from sqlite_schema where type = 'trigger' and name like 'raftlog~_changes~_%' escape '~'"
+_UNIQUE_SNAPSHOT_LEVEL = 11
+"""The feature level from which a new unique index starts a new snapshot of its table's sources."""
 WAIT_SECONDS = 5.0
 """How long a subscriber's long poll waits for a change before it returns an empty page."""
 
@@ -123,10 +126,16 @@ class ChangeRecorder:
                     remove_triggers(db, statement.table)
                     work()
                     remove_triggers(db)
+                    add_triggers(db)
+                elif db.agreed_level >= _UNIQUE_SNAPSHOT_LEVEL and statement.words[:2] == (
+                    "create",
+                    "unique",
+                ):
+                    _create_unique_index(db, work)
                 else:
                     remove_triggers(db)
                     work()
-                add_triggers(db)
+                    add_triggers(db)
             if is_capture_exact(db):
                 self._inspect(db)
             # Leaving `part` has closed the statement's cursor. A no-op provides an open cursor for the caller.
@@ -176,6 +185,22 @@ class ChangeRecorder:
             if sources:
                 remove_triggers(db)
                 add_triggers(db)
+
+
+def _create_unique_index(db: Database, work: Callable[[], sqlite3.Cursor]) -> None:
+    """Run `create unique index`, and start a new snapshot of each source that gains a unique key.
+
+    A link labels its records with the unique keys at the time of delivery, and a copy evicts the rows that conflict
+    with such a record. An undelivered change from before the index can evict a valid row, which the snapshot restores.
+    """
+    old_keys = [(source, unique_keys(db, source.name)) for source in recorded_sources(db)]
+    remove_triggers(db)
+    work()
+    with db.kept_counters():
+        for source, keys in old_keys:
+            if any(key not in keys for key in unique_keys(db, source.name)):
+                request_snapshot(db, source)
+        add_triggers(db)
 
 
 def _may_be_half_done(db: Database, graph: WriteGraph, statement: SqlStatement, *, is_raised: bool) -> bool:

@@ -5,7 +5,8 @@ that the table had at that moment, and an `END`, interleaved with every change s
 
 The snapshot is copied in batches while other commands write. Copy-on-write triggers copy a row before its first
 change, and store its key so that the batches skip the row. The snapshot is therefore consistent, and no command
-takes long. A new snapshot starts when the table's columns change, or when the table is dropped or recreated.
+takes long. A new snapshot starts when the table's columns change, when the table gains a unique key, or when the table
+is dropped or recreated.
 """
 
 import sqlite3

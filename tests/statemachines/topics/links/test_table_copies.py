@@ -144,6 +144,37 @@ async def test_unique_values_are_swapped(is_compacted, monkeypatch):
     await assert_equal(world)
 
 
+UNIQUE_INDEX = "create unique index if not exists by_name on t (name)"
+
+
+@pytest.mark.parametrize("fix", ["delete from t where id = 5", "update t set name = 'z' where id = 1"])
+async def test_a_unique_index_is_added_while_a_duplicate_is_undelivered(fix):
+    world = source(KEYS["id"], KEYS["id"])
+    await world.settle()
+    world.sql(f"insert into t values (5, 'a'); {fix}")
+    for db in ("sql", "copy"):
+        world.sql(UNIQUE_INDEX, db=db)
+    await assert_equal(world)
+
+
+@pytest.mark.parametrize(
+    "level, script, snapshots",
+    [
+        (11, f"{UNIQUE_INDEX}; {UNIQUE_INDEX}", 2),
+        (10, UNIQUE_INDEX, 1),
+        (11, f"{UNIQUE_INDEX} where id > 1", 1),
+        (11, "create table u (n); create unique index by_n on u (n)", 1),
+    ],
+)
+async def test_only_a_new_unique_key_of_the_source_starts_a_snapshot(level, script, snapshots):
+    world = source(KEYS["id"])
+    world.level = level
+    await world.settle()
+    assert world.sql(f"insert into t values (50, 'e'); {script}; select last_insert_rowid()") == [[50]]
+    await assert_equal(world)
+    assert sum(key == {"id": 1} for key, _ in world.changes()) == snapshots
+
+
 async def test_a_constraint_that_only_the_copy_has_evicts_no_row():
     world = source(UNIQUE, "(id integer primary key, name text collate nocase unique)")
     world.sql("insert into t values (5, 'A')")
