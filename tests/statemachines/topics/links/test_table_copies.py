@@ -1,12 +1,13 @@
 """A table that is filled from the topic of another table equals that table, whatever happens to the source."""
 
 import asyncio
+from contextlib import nullcontext
 
 import msgspec
 import pytest
 
 from raftlog.core.versions import LEVEL
-from statemachines.sql import Sql
+from statemachines.sql import Sql, SqlError
 from statemachines.sql.link_commands import UNAVAILABLE
 from statemachines.sql.links import sources
 from statemachines.sql.transaction_steps import Step, Transaction
@@ -143,6 +144,37 @@ async def test_unique_values_are_swapped(is_compacted, monkeypatch):
     await assert_equal(world)
 
 
+UNIQUE_INDEX = "create unique index if not exists by_name on t (name)"
+
+
+@pytest.mark.parametrize("fix", ["delete from t where id = 5", "update t set name = 'z' where id = 1"])
+async def test_a_unique_index_is_added_while_a_duplicate_is_undelivered(fix):
+    world = source(KEYS["id"], KEYS["id"])
+    await world.settle()
+    world.sql(f"insert into t values (5, 'a'); {fix}")
+    for db in ("sql", "copy"):
+        world.sql(UNIQUE_INDEX, db=db)
+    await assert_equal(world)
+
+
+@pytest.mark.parametrize(
+    "level, script, snapshots",
+    [
+        (11, f"{UNIQUE_INDEX}; {UNIQUE_INDEX}", 2),
+        (10, UNIQUE_INDEX, 1),
+        (11, f"{UNIQUE_INDEX} where id > 1", 1),
+        (11, "create table u (n); create unique index by_n on u (n)", 1),
+    ],
+)
+async def test_only_a_new_unique_key_of_the_source_starts_a_snapshot(level, script, snapshots):
+    world = source(KEYS["id"])
+    world.level = level
+    await world.settle()
+    assert world.sql(f"insert into t values (50, 'e'); {script}; select last_insert_rowid()") == [[50]]
+    await assert_equal(world)
+    assert sum(key == {"id": 1} for key, _ in world.changes()) == snapshots
+
+
 async def test_a_constraint_that_only_the_copy_has_evicts_no_row():
     world = source(UNIQUE, "(id integer primary key, name text collate nocase unique)")
     world.sql("insert into t values (5, 'A')")
@@ -271,6 +303,34 @@ async def test_a_copy_warns_if_it_may_have_missed_tombstones(hours, monkeypatch)
     assert ("delete.retention.ms" in world.status("in").warning) == (hours > 24)
 
 
+@pytest.mark.parametrize(
+    "idle_hours, hours_per_record, warns", [(0, 9, True), (0, 7, False), (100, 0, False)]
+)
+async def test_a_slow_copy_warns_if_it_may_have_missed_tombstones(
+    idle_hours, hours_per_record, warns, monkeypatch
+):
+    async def read(self, topic, partition, offset):
+        """Return one record at a time, and no tombstone."""
+        records, _ = await super(TableSink, self).read(topic, partition, offset)
+        record = next(record for record in records if record.message.value is not None)
+        world.time += hours_per_record * 3_600_000_000
+        return [record], record.offset + 1
+
+    world = FakeLinkCluster()
+    world.topics.run(Topics.create, "t", 1, {"cleanup.policy": "compact"})
+    world.sql(CREATE, db="copy")
+    world.fill()
+    world.produce((b"1", {"id": 1}))
+    async with world.running():
+        await asyncio.sleep(3)
+        monkeypatch.setattr(TableSink, "read", read)
+        world.time += idle_hours * 3_600_000_000
+        world.produce((b"2", {"id": 2}), (b"3", {"id": 3}), (b"1", None), (b"4", {"id": 4}))
+        await asyncio.sleep(3)
+    assert world.rows("select id from t", "copy") == [[1], [2], [3], [4]]
+    assert ("delete.retention.ms" in world.status("in").warning) == warns
+
+
 SELF_REFERENCE = """
     create table t (id text not null primary key, name references t on update cascade);
     insert into t values ('admin', 'admin'), ('ada', 'admin')
@@ -344,14 +404,28 @@ async def test_replicas_replace_the_triggers_of_an_earlier_level_together(kind):
     await assert_equal(world)
 
 
-async def test_a_copy_gets_what_a_failed_cascade_leaves():
+@pytest.mark.parametrize("timing", ["before", "after"])
+async def test_a_copy_gets_what_a_failed_cascade_leaves(timing):
     world = await copied(
-        f"{CHILD} create trigger g after delete on child begin select raise(fail, 'no'); end"
+        f"{CHILD} create trigger g {timing} delete on child begin select raise(fail, 'no'); end"
     )
-    (answer,) = world.groups["sql"].run(Sql.transact, Transaction(1, world.time), [Step("delete from t")])
+    (answer,) = world.groups["sql"].run(
+        Sql.transact, Transaction(1, world.time), [Step("delete from t where id = 1")]
+    )
     assert answer.failure
     assert world.rows(ALL) == [[2, "b"]]
     await assert_equal(world)
+
+
+@pytest.mark.parametrize("level", [10, 11])
+async def test_an_interrupted_cascade_stops_subscribers_from_level_11_on(level):
+    world = await copied(
+        f"{CHILD} create trigger g after delete on child begin select raise(fail, 'no'); end", level
+    )
+    world.groups["sql"].run(Sql.transact, Transaction(1, world.time), [Step("delete from t")])
+    world.sql("insert into t values (3, 'c')")
+    with pytest.raises(SqlError, match="may be missing") if level == 11 else nullcontext():
+        world.groups["sql"].run(Sql.changes, "mirror", 0)
 
 
 async def test_a_new_link_moves_rows_to_the_partitions_of_a_grown_topic():
