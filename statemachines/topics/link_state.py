@@ -84,10 +84,11 @@ class TableLink(_Link, frozen=True, kw_only=True, tag="table"):
       base64 string). A column that mixes types therefore changes its schema between records. Null has the column's
       declared type, and whole numbers in a `real` or `numeric` column are doubles.
 
-    The link writes a new snapshot when the table is rebuilt or its columns change, when the link is recreated or is
-    50 million changes behind, and when a restore cannot be repaired. It first deletes each key that the topic has and
-    the table lacks. A repair needs the retained changes (`keep_ms`, and at most 10 million), and cannot undo compacted
-    records or more than 64 MiB. Renaming the table counts as dropping it: the link warns until the name exists again.
+    The link writes a new snapshot when the table is rebuilt, changes its columns or gains a unique key, when the link
+    is recreated or is 50 million changes behind, and when a restore cannot be repaired. It first deletes each key that
+    the topic has and the table lacks. A repair needs the retained changes (`keep_ms`, and at most 10 million), and
+    cannot undo compacted records or more than 64 MiB. Renaming the table counts as dropping it: the link warns until
+    the name exists again.
 
     A topic receives the changes of one table, and the changes of different tables have no order. A snapshot must have
     fewer than 50 million rows, including the changes made while it runs. Dropping the table writes a delete for every
@@ -181,8 +182,8 @@ class FillLink(_Link, frozen=True, kw_only=True, tag="fill"):
       restores it. The record is rejected instead if the index is partial or on an expression, or if the delete could
       cascade.
     - A row can reference a later row of its table only if both arrive in one batch of at most 256 kB.
-    - A link that misses tombstones keeps the deleted rows. It warns if it was stopped for longer than
-      `delete.retention.ms`, but not if it was merely slow.
+    - A link that misses tombstones keeps the deleted rows. It warns if it may have been further behind than
+      `delete.retention.ms`.
 
     Values from Debezium, with schemas:
 

@@ -58,6 +58,7 @@ def test_a_section_comes_with_its_subsections_and_is_found_by_its_words() -> Non
         ("RAFTLOG_LOCK_NAME", "raftlog lock --help"),
         ("if_version absent expires", "python -m pydoc statemachines.kv.KeyValue.put_with_ttl"),
         ("ping_after silence flight", "raftlog.ClientLimits.ping_after"),
+        ("KeyValue.put_with_ttl", "python -m pydoc statemachines.kv.KeyValue.put_with_ttl"),
         ("reload_failed", "reload_failed"),
         ("ExecStart", "raftlog.service"),
     ],

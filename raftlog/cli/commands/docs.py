@@ -194,7 +194,9 @@ def search(words: str) -> Iterator[tuple[str, str]]:
     """Yield the place and the best-matching line of each section, help or docstring that contains all the words."""
     wanted = words.lower().split()
     for place, text in _searchable_texts():
-        if all(word in text.lower() for word in wanted):
+        # The name in the place counts too, so that `Client.watch` finds that method.
+        searched = f"{place.removesuffix(' --help').rpartition(' ')[2]} {text}".lower()
+        if all(word in searched for word in wanted):
             line = max(text.splitlines(), key=lambda line: sum(word in line.lower() for word in wanted))
             yield place, line.strip("#| ")
 
