@@ -137,7 +137,8 @@ class Connection:
         """The time until which connection failures are attributed to an earlier "too many clients" error."""
         self._end_reason: str | None = None
         """The reason for dropping the current link, or None while the link is in use."""
-        self._last_drop_reason = ""
+        self._last_failure: tuple[str, str] | None = None
+        """The address and the reason of the last failed dial or dropped link, until a node sends a frame."""
         self._refused_since: float | None = None
         """When the current node's unbroken run of rejections began, if there is such a run."""
         self._ping_due = self._may_return = False
@@ -354,6 +355,7 @@ class Connection:
             return
         reason = str(error) or f"no response within {self._limits.dial_timeout:g} s"
         self.disconnected_reason = f"{address} cannot be reached ({reason})"
+        self._last_failure = address, self.disconnected_reason
 
     async def _use_link(self, address: str, link: WatchedLink) -> None:
         """Run the send, receive and watchdog loops on a link until it ends, then notify the engine."""
@@ -388,9 +390,9 @@ class Connection:
             self.connected = False
             self._link_timeout = self._search = None
             drop_reason = f"the connection to {address} was closed: {self._end_reason}"
-            if drop_reason.endswith(_LOST_STATUS) and f" {address} " in self._last_drop_reason:
-                drop_reason = self._last_drop_reason
-            self._last_drop_reason = drop_reason
+            if drop_reason.endswith(_LOST_STATUS) and self._last_failure and self._last_failure[0] == address:
+                drop_reason = self._last_failure[1]
+            self._last_failure = address, drop_reason
             self.disconnected_reason = (
                 f"{address} named another node to ask" if self.draining else drop_reason
             )
@@ -511,6 +513,7 @@ class Connection:
     async def _receive(self, link: Link) -> None:
         try:
             while (frame := await link.receive()) is not None:
+                self._last_failure = None
                 if self.unresponsive:
                     self.unresponsive.discard(self.address)
                 self._user.receive(frame)

@@ -7,6 +7,7 @@ import pytest
 from raftlog.client import Client, ClientLimits, Failed, Level, Ok
 from raftlog.core.ids import ClusterId
 from raftlog.machine.result import Kind, refusal
+from raftlog.transport.client.link import LinkBroken
 from tests.raftlog.client.fake_cluster import FakeCluster, Register, client_test, now, refuse, run_scenario
 
 
@@ -216,3 +217,28 @@ async def test_a_node_that_sends_a_malformed_frame_is_left(cluster: FakeCluster,
     wire.client._in.changed.set()
     assert await client.call(Register.add, "y") == 2
     assert len(cluster.dialed) == 2
+
+
+@pytest.mark.parametrize("has_served", [False, True])
+def test_a_lost_status_does_not_hide_why_a_node_rejects_clients(has_served: bool) -> None:
+    """A write can meet the end of a rejected stream, and gRPC then reports its own error instead of the node's."""
+
+    async def scenario(cluster: FakeCluster, client: Client) -> None:
+        connect, rejections, serves = cluster.dial, ["the node is starting"], has_served
+
+        async def dial(*arguments):
+            if rejections:
+                raise LinkBroken(rejections.pop())
+            link = await connect(*arguments)
+            if not serves:
+                cluster.connections[-1].cut("Internal error from Core")
+            return link
+
+        cluster.dial = dial
+        if has_served:
+            await client.call(Register.add, "x")
+            serves = False
+            cluster.connections[-1].cut("Internal error from Core")
+        assert ("is starting" in str(await client.outcome(Register.count))) != has_served
+
+    run_scenario(scenario, "a")
