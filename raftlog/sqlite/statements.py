@@ -317,6 +317,9 @@ class Statements:
         trailing comment could end up in the schema.
         """
         self._rules.begin_statement(sql)
+        if isinstance(sql, str) and not SqlStatement.of(sql).verb:
+            # From Python 3.12 on, a cached empty statement raises the connection's previous error again.
+            sql = self._connection.uncached(sql)
         if self._rules.is_query:
             if self._activity.watch and (stop := self._activity.watch.error()):
                 raise stop

@@ -167,7 +167,7 @@ class ChangeRecorder:
         is_raised = code == sqlite3.SQLITE_CONSTRAINT_TRIGGER
         if not (is_raised or (marks_gaps and code == sqlite3.SQLITE_CONSTRAINT_FOREIGNKEY)):
             return
-        if not db.execute_internal("").connection.in_transaction:  # everything is rolled back
+        if not db.execute_internal("select 1").connection.in_transaction:  # everything is rolled back
             return
         graph = WriteGraph(db)
         if not (tables := graph.interruptible(statement.table.lower())):

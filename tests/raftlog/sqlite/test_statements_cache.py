@@ -125,6 +125,12 @@ def test_an_invalid_parameter_does_not_repeat_the_previous_error(before, form) -
     assert first_difference(commands) is None
 
 
+@pytest.mark.parametrize("empty", ["", ";", "-- a comment"])
+def test_an_empty_statement_does_not_repeat_the_previous_error(empty) -> None:
+    commands = [[(TABLE, "none"), (INSERT, "one")], [(empty, "none")]]
+    assert first_difference([*commands, [("insert into a values (1, 1)", "none"), (empty, "none")]]) is None
+
+
 @pytest.mark.parametrize("sql", ["insert into a (b) values ('now')", "select date('now')"])
 def test_an_index_that_executemany_has_created_is_like_any_other(sql) -> None:
     index = "create index by_day on a (date(b))"
