@@ -317,7 +317,7 @@ class Statements:
         trailing comment could end up in the schema.
         """
         self._rules.begin_statement(sql)
-        if isinstance(sql, str) and not SqlStatement.of(sql).verb:
+        if _may_be_empty(sql):
             # From Python 3.12 on, a cached empty statement raises the connection's previous error again.
             sql = self._connection.uncached(sql)
         if self._rules.is_query:
@@ -359,6 +359,10 @@ class Statements:
 def _may_change_schema(sql: object) -> bool:
     # A value that is no text must fail with the same message at every feature level.
     return isinstance(sql, str) and SqlStatement.of(sql).verb in _SCHEMA_VERBS
+
+
+def _may_be_empty(sql: object) -> bool:
+    return isinstance(sql, str) and not SqlStatement.of(sql).verb
 
 
 def _bind_by_name(sql: str, parameters: Any) -> tuple[str, Any]:
