@@ -23,7 +23,7 @@ from raftlog.admin.bootstrap import (
     plan_bootstrap,
     plan_initial_cluster,
 )
-from raftlog.admin.members.joining import CannotJoin
+from raftlog.admin.members.joining import CHANGE_SECONDS, CannotJoin
 from raftlog.admin.members.view import membership_of
 from raftlog.core.ids import ClusterId
 from raftlog.core.membership import Member
@@ -31,8 +31,11 @@ from raftlog.core.membership import Member
 LISTEN_SECONDS = 2.5
 """How long a node waits to be dialed before it offers to form a cluster. Members redial at least once a second."""
 _RETRY_SECONDS = 0.2
-_LINGER_SECONDS = 5.0
-"""How long a node that has found its majority wiped keeps responding, so that the other wiped nodes find that too."""
+_LINGER_SECONDS = CHANGE_SECONDS + 5.0
+"""How long a node that has found its majority wiped keeps responding, so that the other wiped nodes find that too.
+
+A node that has just asked the last leader to add it searches again only after that attempt's timeout.
+"""
 
 _LOST_QUORUM = "`raftlog docs lost-quorum`"
 

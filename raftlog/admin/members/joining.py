@@ -28,7 +28,7 @@ from raftlog.core.versions import Versions
 from raftlog.machine.state_machine import StateMachine
 
 _RETRY_SECONDS = 0.5
-_CHANGE_SECONDS = 10.0
+CHANGE_SECONDS = 10.0
 """The timeout of each attempt to change the membership."""
 _TRANSIENT = frozenset(
     {ChangeRefusal.TOO_EARLY, ChangeRefusal.UNDER_WAY, ChangeRefusal.OVERTAKEN, ChangeRefusal.UNSAFE}
@@ -93,7 +93,7 @@ async def join(
                 changes, expected = _needed_changes(view, node, learner=learner, replaces=replaces), None
             if changes:
                 view = await members.change(
-                    changes, expected=expected, patience=_CHANGE_SECONDS, all_groups=False
+                    changes, expected=expected, patience=CHANGE_SECONDS, all_groups=False
                 )
             return await _earliest_invitation(members.operator, view, node.id)
         except ChangeNotDone as refused:

@@ -164,6 +164,23 @@ async def test_a_wiped_majority_stops_and_names_the_guide(world: HealingCluster)
     assert world.servers["a"].node.status(META_GROUP).membership == last
 
 
+@pytest.mark.parametrize("delay", [0.0, 0.1, 0.3, 0.6, 1.0])
+@healing_test()
+async def test_a_wiped_majority_stops_although_one_node_began_its_replacement(world: HealingCluster, delay):
+    await world.form()
+    leader = (await world.members.view()).leader
+    first, second = (host for host in "abc" if leader not in world.ids(host))
+    await world.kill(first, wipe=True)
+    await asyncio.sleep(5)
+    await world.kill(second, wipe=True)
+    await world.start(first)
+    await asyncio.sleep(delay)
+    await world.start(second)
+    async with asyncio.timeout(60):
+        errors = await asyncio.gather(world.lives[first], world.lives[second], return_exceptions=True)
+    assert all(error.subgroup(MajorityWiped) for error in errors)
+
+
 @healing_test()
 async def test_survivors_outside_the_list_prevent_a_second_cluster(world: HealingCluster):
     await world.form(*"abcde")
