@@ -70,6 +70,9 @@ from statemachines.topics.transactions import (
 MAX_PARTITIONS = 10_000
 """The maximum number of partitions of all topics together."""
 _MAX_METADATA_LENGTH = 4096
+_MAX_APPLIED = 2**63 - 1
+"""The highest number at which an outbox may begin. Its later numbers must fit a snapshot's 64 bits."""
+_LIMITS_APPLIED_LEVEL = 11
 _NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 _GROUP_RETENTION_MICROS = 7 * 24 * 3600 * 1_000_000
 """How long the offsets of an empty consumer group are retained, in microseconds."""
@@ -585,6 +588,8 @@ class Topics(Machine):
             raise TopicsError(
                 Code.INVALID_REQUEST, "record groups are numbered from 1, and need version 3 of Topics"
             )
+        if applied > _MAX_APPLIED and context.level >= _LIMITS_APPLIED_LEVEL:
+            raise TopicsError(Code.INVALID_REQUEST, f"no record group has applied instruction {applied}")
         if log not in self._outboxes.by_log and self._outboxes.checkpoint.entry == context.index > 0:
             # The snapshot after this entry must name only record groups that take part in the checkpoint.
             raise TopicsError(Code.COORDINATOR_LOAD_IN_PROGRESS, "a backup is beginning: try again")

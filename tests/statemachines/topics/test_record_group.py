@@ -100,6 +100,14 @@ def test_groups_from_different_moments_agree_after_a_restore(seed):
     assert not cluster.home.has_restoring_offsets("g")
 
 
+def test_an_outbox_never_begins_so_high_that_its_numbers_overflow_a_snapshot():
+    home = Topics()
+    with pytest.raises(TopicsError, match="has applied instruction"):
+        home.announce_leader(CONTEXT, 1, Leader(), {}, 2**64 - 1)
+    home.announce_leader(CONTEXT, 1, Leader(), {}, 2**63 - 1)
+    assert restored(home).record_groups() == home.record_groups()
+
+
 def test_a_home_resets_an_unknown_group_even_if_its_clock_is_behind():
     cluster = Cluster(1)
     cluster.home.create(cluster.context(), "lost", 1, {})
