@@ -43,9 +43,13 @@ class PastReader:
         """Run a query on the state that `machine` had at `moment`, and return the result as `Client.call` does.
 
         Raises:
-            PastUnavailable: there is no archive, or the moment cannot be restored from it.
+            PastUnavailable: there is no archive, or the moment cannot be restored from it. An argument that no call
+                can hold, such as an integer beyond 64 bits, also raises this error.
         """
-        body = encode_call(query.without_conversion(), *args, **kwargs)
+        try:
+            body = encode_call(query.without_conversion(), *args, **kwargs)
+        except (TypeError, ValueError) as error:
+            raise PastUnavailable(str(error)) from None
         async with self._lock:
             if self._loaded != (machine, moment):
                 await self._open(machine, moment)
