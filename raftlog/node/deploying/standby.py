@@ -255,11 +255,11 @@ class Standby:
                 f"the old code has spent {seconds} s on the entries after {self._queue.applied}; if a command never "
                 "ends, see `raftlog skip --help`"
             )
-        return (
-            f"{self._failure}. {self._remedy}"
-            if self._failure and self.has_unproved_replay
-            else self._failure
-        )
+        if not (self._failure and self.has_unproved_replay):
+            return self._failure
+        if self.crossing is not None and self.crossing.at == self.cannot_cross:
+            return f"{self._failure}. Wait, because another node may still take over the state"
+        return f"{self._failure}. {self._remedy}"
 
     @property
     def _remedy(self) -> str:
@@ -758,7 +758,7 @@ class Standby:
 
     def _fail(self, problem: str) -> None:
         self._failure = problem
-        self._on_event(self.problem, ERROR)
+        self._on_event(f"{problem}. {self._remedy}" if self.has_unproved_replay else problem, ERROR)
         self._context.schedule_full_run()
 
     async def _cross(self, crossing: Crossing, replay: _Replay | None) -> None:
