@@ -6,8 +6,20 @@ from datetime import timedelta
 from quixstreams import Application
 from quixstreams.dataframe.windows import Count
 
+
+class Counter(Application):  # type: ignore[misc]
+    """An application that exits when its partitions have gone to another process.
+
+    Quix Streams 3.28 would rejoin the group, and then commit its unfinished counts of those partitions. A broker
+    accepts that commit, because it comes from a current member.
+    """
+
+    def _on_lost(self, *_: object) -> None:
+        raise RuntimeError("this counter has lost its partitions: start it again")
+
+
 brokers, state = sys.argv[1:]
-app = Application(
+app = Counter(
     brokers,
     consumer_group="count",
     auto_offset_reset="earliest",
