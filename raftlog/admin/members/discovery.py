@@ -31,7 +31,7 @@ from raftlog.core.membership import Member
 LISTEN_SECONDS = 2.5
 """How long a node waits to be dialed before it offers to form a cluster. Members redial at least once a second."""
 _RETRY_SECONDS = 0.2
-_LINGER_SECONDS = CHANGE_SECONDS + 5.0
+LINGER_SECONDS = CHANGE_SECONDS + 5.0
 """How long a node that has found its majority wiped keeps responding, so that the other wiped nodes find that too.
 
 A node that has just asked the last leader to add it searches again only after that attempt's timeout.
@@ -226,4 +226,4 @@ class Discovery:
             f"changed. Keep the data of the other members, and see {_LOST_QUORUM}"
         )
         self._lost_at = now if self._lost_at is None else self._lost_at
-        raise MajorityWiped(message) if now - self._lost_at >= _LINGER_SECONDS else NotReady(message)
+        raise MajorityWiped(message) if now - self._lost_at >= LINGER_SECONDS else NotReady(message)

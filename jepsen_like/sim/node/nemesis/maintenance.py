@@ -16,6 +16,7 @@ from jepsen_like.sim.node.nemesis.maintenance_checks import MaintenanceChecks
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
 from raftlog.admin import StatusReply
+from raftlog.admin.members.discovery import LINGER_SECONDS
 from raftlog.admin.members.succession import ALIVE_TIMEOUTS, GONE_TIMEOUTS
 from raftlog.admin.redundancy import NoSuchNode, Redundancy, wait_for_verdict
 from raftlog.testing.network import NetworkConditions
@@ -23,7 +24,7 @@ from raftlog.testing.network import NetworkConditions
 _POLL_SECONDS = 0.1
 _WIPES = 0.6
 """The share of the stops that also wipe the node."""
-_WIPED_SECONDS = 8.0
+_WIPED_SECONDS = LINGER_SECONDS + 3.0
 """How long a majority runs with empty directories. That is long enough for the nodes to give up."""
 _HEAL_SECONDS = 90.0
 """The time after the faults within which every node must be ready."""

@@ -9,6 +9,7 @@ from jepsen_like.mutants.table import read_table
 from jepsen_like.sim.node import run
 from jepsen_like.sim.plan import Placing, Plan, Workload
 from jepsen_like.sim.swarm import FIRST_MAINTENANCE_SEED, draw, has_maintenance
+from raftlog.admin.members.discovery import LINGER_SECONDS
 from tests.jepsen_like.sim.node.plan_builders import SECOND, plan
 from tests.support import ROOT
 from tests.support.seeds import sampled
@@ -18,7 +19,7 @@ MUTANTS = read_table(ROOT / "tests/mutation/maintenance_mutants.toml").mutants
 
 def maintained(how: MaintenanceName, *, is_placed: bool = False) -> Plan:
     groups = [AddGroup(at=1, name="g", replicas=3, shards=2)] if is_placed else []
-    span = (9 if how in ("may-stop", "readiness") else 14) * SECOND
+    span = {"two-wiped": int(LINGER_SECONDS) + 9, "duplicate-name": 14}.get(how, 9) * SECOND
     return replace(
         plan(*groups, Maintenance(at=4 * SECOND, how=how, span=span), span=span, seed=2),
         cluster="dns" if is_placed else "addresses",
