@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-LEVEL = 11
+LEVEL = 12
 """The highest feature level that this release supports.
 
 - Level 2: any ordinary exception in a command is returned as a fault; at level 1 some stopped the state machine.
@@ -34,6 +34,7 @@ LEVEL = 11
   accepts binary keys.
 - Level 11: `JUDGES_FINAL_STATE`, `STORES_WHOLE_ROWS`, `KEEPS_REBUILT_TABLES` and `NAMES_ENVIRONMENT`.
   Change data capture covers `raise(fail)` in cascades, and `before` triggers that change their own row.
+- Level 12: `COMMANDS_ARE_ATOMIC` and `CHECKS_SHARD_KEYS`.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.
@@ -151,6 +152,10 @@ SHARES_TABLES = 11
 """The first level at which snapshots share the files of tables, instead of holding their rows."""
 NAMES_ENVIRONMENT = 11
 """The first level at which a switch also names the libraries, the data files and the release of its code."""
+COMMANDS_ARE_ATOMIC = 12
+"""The first level at which every call is a transaction, and a command may leave only what a restore brings back."""
+CHECKS_SHARD_KEYS = 12
+"""The first level at which a shard's state has its numbers, and a command fails if it stores another shard's key."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):
