@@ -37,14 +37,13 @@ from raftlog.machine.division import (
     NotDivisible,
     attributes_marked,
     has_hook,
-    shard_of_entry,
     why_not_divisible,
 )
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.saving.marks import ByKey, Copied
 from raftlog.machine.serialization import USER_ERRORS
-from raftlog.machine.shard_key import NotShardable, has_shard_tag
+from raftlog.machine.shard_key import NotShardable, has_shard_tag, shard_of_entry
 from raftlog.machine.sharding import (
     MalformedCall,
     call_in,

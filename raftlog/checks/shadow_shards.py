@@ -18,13 +18,13 @@ from raftlog.core.ids import Index
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.default_dicts import DefaultDicts, remove_added_keys
 from raftlog.machine.applying.partial_updates import run_with_final_check
-from raftlog.machine.division import attributes_marked, shard_of_entry
+from raftlog.machine.division import attributes_marked
 from raftlog.machine.method import Call
 from raftlog.machine.protocols import ReadsLogClock
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.saving.marks import Copied
 from raftlog.machine.serialization import USER_ERRORS
-from raftlog.machine.shard_key import NotShardable, shard_of_key
+from raftlog.machine.shard_key import NotShardable, shard_of_entry, shard_of_key
 from raftlog.machine.sharding import MalformedCall, call_in, fits_any_shard, keys_of, shard_of
 from raftlog.machine.split_risks import Risk, is_ready_made, keyed_attributes, varying_names
 from raftlog.machine.state_kinds import access_to
@@ -266,4 +266,6 @@ def _detached(context: Context) -> Context:
         left_out=context.left_out,
     )
     copy.by_own_node = context.by_own_node
+    # The children must reject the keys that the undivided state rejects, and no others, or later results would differ.
+    copy._shard = context._shard
     return copy

@@ -72,11 +72,6 @@ class Owns:
         return hash((self._shards, frozenset(self._kept)))
 
 
-def shard_of_entry(key: Any, shards: int) -> int:
-    """Return the shard of a key in a `ByKey` attribute. A table's tuple follows its first part."""
-    return shard_of_key(key[0] if isinstance(key, tuple) and key else key, shards)
-
-
 def declares_division(machine: type[StateMachine]) -> bool:
     """Return whether a class has any mark or hook, apart from a hook that it inherits from a ready-made class."""
     return bool(_marked_attributes(machine)) or any(

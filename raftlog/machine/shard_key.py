@@ -1,4 +1,4 @@
-"""The hash from a key to its shard, and `ShardRule`, which finds the keys among a call's arguments.
+"""The hash from a key to its shard, `ShardNumbers`, and `ShardRule`, which finds the keys among a call's arguments.
 
 The hash is a stored format: it decides where existing data is, so no release may change it.
 """
@@ -81,6 +81,11 @@ def shard_of_key(key: ShardKey, shards: int) -> int:
     return xxh64_intdigest(data) % shards
 
 
+def shard_of_entry(key: Any, shards: int) -> int:
+    """Return the shard of a key in a `ByKey` attribute. A table's tuple follows its first part."""
+    return shard_of_key(key[0] if isinstance(key, tuple) and key else key, shards)
+
+
 def has_shard_tag(prefix: str) -> bool:
     """Return whether a prefix contains a whole `{tag}`, so that all keys with the prefix are in one shard.
 
@@ -107,6 +112,30 @@ def _key_bytes(key: object) -> bytes:
             return str(key).encode()
         case _:
             raise TypeError(f"a shard key must be {_KEY_TYPES}, not {type(key).__name__}")
+
+
+class ShardNumbers(msgspec.Struct, frozen=True):
+    """Which shard a group is, from 0, and how many shards its state machine has."""
+
+    shard: int
+    shards: int
+
+    def is_foreign(self, key: object) -> bool:
+        """Return whether a key of a `ByKey` attribute belongs to another shard. False if no call can have the key."""
+        try:
+            return shard_of_entry(key, self.shards) != self.shard
+        except (TypeError, ValueError):
+            return False
+
+    def check(self, place: str, key: object) -> None:
+        """Raise TypeError if a key of the attribute at `place`, such as `Points.balances`, belongs to another shard."""
+        if self.is_foreign(key):
+            raise TypeError(
+                f"{place} is marked ByKey, and its key {key!r:.100} belongs to shard "
+                f"{shard_of_entry(key, self.shards)}, but the command runs in shard {self.shard} of {self.shards}, "
+                "where calls with that key would not find the entry: give the keys the same {tag}, or make a call for "
+                "each key (`raftlog docs splitting`)"
+            )
 
 
 class ShardRule:

@@ -30,6 +30,7 @@ from raftlog.machine.protocols import Detail
 from raftlog.machine.result import Result
 from raftlog.machine.saving.attributes import ClassState
 from raftlog.machine.serialization import MachineRefused, as_tuple
+from raftlog.machine.shard_key import ShardNumbers
 from raftlog.machine.timer_requests import (
     KeptTimerChange,
     TimerChange,
@@ -85,6 +86,7 @@ class Context:
         "_random",
         "_seeded_for",
         "_session",
+        "_shard",
         "by_own_node",
         "emitted",
         "group",
@@ -148,6 +150,8 @@ class Context:
         self._outlet = outlet
         self._atomic_machine: Any = None
         """The instance of an atomic class whose call has received this context, while that call runs."""
+        self._shard: ShardNumbers | None = None
+        """The shard whose keys the command may store. None without shards, and below `CHECKS_SHARD_KEYS`."""
         self.emitted: list[AnyEvent] = []
         """The events emitted through this context, if it was created without an `outlet`."""
         self.timer_changes: list[TimerChange] = []

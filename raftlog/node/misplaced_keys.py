@@ -1,34 +1,28 @@
 """`MisplacedKeys`, which reports the entries of `ByKey` attributes that are stored in a shard which does not own them.
 
-Calls with such a key go to another shard, and miss the entry. The command has already changed the state and cannot be
-undone, so the check only reads, and results stay as they are.
+Calls with such a key go to another shard, and miss the entry. From `CHECKS_SHARD_KEYS` on, a command cannot store such
+an entry, but earlier levels and migrations can. The scan only reads, and results stay as they are.
 """
 
 import asyncio
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import islice
 from typing import Any, Final
 
 from sortedcontainers import SortedSet
 
-from raftlog.core.entry import EntryKind, decode_commands
 from raftlog.core.ids import Index
-from raftlog.machine.division import shard_of_entry
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.shard_key import ShardNumbers, shard_of_entry
 from raftlog.machine.split_risks import keyed_attributes
 from raftlog.machine.state_kinds import MisplacedRows, access_to, unwrapped_class, unwrapped_machine
-from raftlog.machine.state_machine import MACHINE, TIMERS
 from raftlog.node.conditions import Condition, Problem
-from raftlog.node.state.apply_queue import Applied
 from raftlog.node.state.replica_state import ReplicaState
 from raftlog.transport.peer.connection_log import ERROR, OnEvent
 from raftlog.util.log_events import LogEvent
 
-_SMALL: Final = 64
-"""The max size of a container without an order of insertion that is checked whole after each command."""
 _KEYS_PER_STEP: Final = 1000
 _STEP_SECONDS: Final = 0.05
 """The pause after each step of a scan, for each replica of the node. Scans then take about 1 % of a processor."""
@@ -37,11 +31,10 @@ _CONTAINERS: Final = (dict, set, frozenset, SortedSet)
 
 
 class MisplacedKeys:
-    """Checks the newest keys before commands are answered, and all keys in the background after each change.
+    """Scans all keys in the background after each change of the state.
 
-    The background scan is complete: it also covers sets, restored states and repairs. The first check only adds speed,
-    and the name of the command. A table reports each change of its keys, so it is scanned only after a restore or a
-    migration, and when the known misplaced keys are gone.
+    A table reports each change of its keys, so it is scanned only after a restore or a migration, and when the known
+    misplaced keys are gone.
     """
 
     def __init__(self, state: ReplicaState, on_event: OnEvent) -> None:
@@ -50,12 +43,10 @@ class MisplacedKeys:
         self._queue = queue = state.apply_queue
         self._on_event = on_event
         listed = context.wal.listed.find(queue.applier.group)
-        self._shard, self._shards = (listed.shard, listed.shards) if listed else (0, 0)
+        self._numbers = ShardNumbers(listed.shard, listed.shards) if listed else ShardNumbers(0, 0)
         newest = unwrapped_class(queue.applier.class_versions.newest)
-        self._names = keyed_attributes(newest) if self._shards > 1 else []
+        self._names = keyed_attributes(newest) if self._numbers.shards > 1 else []
         self.is_enabled = bool(self._names)
-        self._ends: dict[str, tuple[int, object]] = {}
-        """The size and the newest key of each container at its last check."""
         self._found: dict[str, tuple[object, str]] = {}
         """For each attribute, one misplaced key and its description."""
         self._scanned: Index = 0
@@ -64,24 +55,6 @@ class MisplacedKeys:
     def conditions(self) -> Iterator[Condition]:
         for _, sentence in self._found.values():
             yield Condition(Problem.KEY_MISPLACED, sentence)
-
-    def on_applied(self, entries: Sequence[Applied]) -> None:
-        """Check the keys that a time slice has probably added. No command or query may be running."""
-        for name, container in self._containers():
-            is_dict, earlier = isinstance(container, dict), self._ends.get(name, (len(container) - 1, None))
-            end = self._ends[name] = (
-                len(container),
-                next(reversed(dict.keys(container)), None) if is_dict else None,
-            )
-            if end == earlier or name in self._found:
-                continue
-            if is_dict:  # a command may also have removed a key for each one that it has added
-                count = max(end[0] - earlier[0], sum(len(each.results) for each in entries)) + 1
-                self._check(name, islice(reversed(dict.keys(container)), count), entries)
-            elif len(container) <= _SMALL:
-                self._check(name, _keys_of(container), entries)
-        self._check_tables(entries)
-        self.scan_if_changed()
 
     def scan_if_changed(self) -> None:
         """Start a background scan if the state has changed since the last scan."""
@@ -97,6 +70,7 @@ class MisplacedKeys:
             self._scanned, containers = queue.applied, dict(self._containers())
             containers |= await self._decode_attributes()
             await self._wait_until_idle()
+            self._check_tables()
             tables = self._tables()
             self._found = {
                 name: found
@@ -163,39 +137,25 @@ class MisplacedKeys:
 
     def _tables(self) -> dict[str, MisplacedRows]:
         state = access_to(self._queue.applier.machine)
-        return state.misplaced_rows(self._current_names, self._shard, self._shards)
+        return state.misplaced_rows(self._current_names, self._numbers.shard, self._numbers.shards)
 
-    def _check_tables(self, entries: Sequence[Applied] = ()) -> None:
+    def _check_tables(self) -> None:
         for name, rows in self._tables().items():
             if not rows.keys and rows.is_complete:
                 self._found.pop(name, None)
             elif name not in self._found or self._found[name][0] not in rows.keys.values():
-                self._check(name, rows.keys.values(), () if name in self._found else entries)
+                self._check(name, rows.keys.values())
 
-    def _check(self, name: str, keys: Iterable[Any], entries: Sequence[Applied] = ()) -> None:
-        for key in keys:
-            try:
-                shard = shard_of_entry(key, self._shards)
-            except (TypeError, ValueError):  # no call can have such a key
-                continue
-            if shard != self._shard:
-                self._report(name, key, shard, entries)
-                return
+    def _check(self, name: str, keys: Iterable[Any]) -> None:
+        for key in filter(self._numbers.is_foreign, keys):
+            self._report(name, key)
+            return
 
-    def _report(self, name: str, key: object, shard: int, entries: Sequence[Applied]) -> None:
-        applier = self._queue.applier
-        payloads = (each.entry.payload for each in entries if each.entry.kind is EntryKind.COMMANDS)
-        methods = dict.fromkeys(
-            applier.method_of(command)
-            for each in payloads
-            for command in decode_commands(each)
-            if command.machine in (MACHINE, TIMERS)
-        )
-        cause = " or ".join(methods) if 1 <= len(methods) <= 3 else "a command"
+    def _report(self, name: str, key: object) -> None:
         sentence = (
-            f"{cause} has stored the key {key!r:.100} of shard {shard} in the "
-            f"ByKey attribute {name} of shard {self._shard}, where calls with that key do not find it: correct the "
-            "command, and move the entry (`raftlog docs splitting`)"
+            f"the ByKey attribute {name} of shard {self._numbers.shard} has the key {key!r:.100} of shard "
+            f"{shard_of_entry(key, self._numbers.shards)}, so calls with that key do not find it: correct the command "
+            "or migration that has stored the key, and move the entry (`raftlog docs splitting`)"
         )
         self._found[name] = key, sentence
         self._on_event(sentence, {"kind": LogEvent.UNSEEN_FAULT, "index": self._queue.applied, **ERROR})

@@ -17,12 +17,13 @@ from raftlog import ByKey, Context, Event, Machine, command
 from raftlog.core.entry import AuthenticatedCommand, Command
 from raftlog.core.ids import ClusterId, GroupId
 from raftlog.core.membership import Membership
-from raftlog.core.versions import HAS_TIMERS, LEVEL, Versions
+from raftlog.core.versions import CHECKS_SHARD_KEYS, HAS_TIMERS, LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.state_digests import state_digest
 from raftlog.machine.builtin.groups import FirstMachine, Groups
 from raftlog.machine.builtin.idempotency import key_alias, key_fields
 from raftlog.machine.builtin.outbox import Declaration, Outbox, outbox_command
+from raftlog.machine.builtin.shard_identity import SHARD_IDENTITY, ShardIdentity
 from raftlog.machine.builtin.timer_table import TICK, command_to_fire
 from raftlog.machine.dividing.children import Division
 from raftlog.machine.event import Position
@@ -88,6 +89,8 @@ def states(level: int, group: GroupId) -> Iterator[tuple[str, Applier]]:
     apply(*map(command_to_fire, applier.timers.due_by(10**9, 2)), step=61_000_000)
     apply(outbox_command(Outbox.acknowledge, "mail", Position(100)))
     seal(SealAction.SEAL)
+    if level >= CHECKS_SHARD_KEYS and group:
+        apply(sessionless(ShardIdentity.record.call.encode(0, 1), machine=SHARD_IDENTITY))  # owns every key
     yield "sealed", use_all("b", 9)
     if applier.seal is not None:
         yield "lifted", seal(SealAction.LIFT)

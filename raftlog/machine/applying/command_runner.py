@@ -25,7 +25,7 @@ from raftlog.machine.applying.faults import (
 from raftlog.machine.applying.mistyped_fields import MistypedFields
 from raftlog.machine.builtin.idempotency import FIRST_KEY_ID
 from raftlog.machine.builtin.sessions import NOT_RUN, Session, Sessions
-from raftlog.machine.builtin.tables import RUNS_UNDER_SEAL, TABLES, Tables
+from raftlog.machine.builtin.tables import TABLES, Tables, runs_under_seal
 from raftlog.machine.builtin.timer_table import Timer
 from raftlog.machine.event import EventBuffer
 from raftlog.machine.leader_view import LeaderView, WatchesLeader
@@ -34,7 +34,6 @@ from raftlog.machine.protocols import (
     ExplainsCommands,
     FollowsFeatureLevel,
     HasCheckpoints,
-    KnowsItsShard,
     LogClock,
     ReadsLogClock,
     RepairsTimers,
@@ -151,7 +150,7 @@ class CommandRunner:
 
     def replace_state(self, tables: Tables, machine: StateMachine, level: int) -> None:
         """Switch to a new state at this feature level, and discard the current entry."""
-        self.replace_tables(tables)
+        self.tables, self.sessions = tables, tables.sessions
         self.commands = ()
         self.results = []
         self.may_have_diverged = False
@@ -161,6 +160,7 @@ class CommandRunner:
     def replace_tables(self, tables: Tables) -> None:
         """Switch to other built-in tables. If the session table is new, call `replace_machine` next."""
         self.tables, self.sessions = tables, tables.sessions
+        tables.shard_identity.attach(self.machine, self.context)
 
     def replace_machine(self, machine: StateMachine, level: int) -> None:
         """Switch to another instance of the user's state machine, keeping the built-in tables."""
@@ -169,9 +169,6 @@ class CommandRunner:
         self.shared = machine if isinstance(machine, SharesFiles) else None
         self.checkpoints = machine if isinstance(machine, HasCheckpoints) else None
         self._binder = machine if isinstance(machine, BindsToSessions) else None
-        self.tables.shard_identity.on_declared = (
-            machine.adopt_shard_numbers if isinstance(machine, KnowsItsShard) else None
-        )
         if isinstance(machine, ReadsLogClock):
             machine.attach_log_clock(self.log_clock)
         self.leader_view.on_change, self.leader_view.expects_commands = None, lambda: False
@@ -182,6 +179,7 @@ class CommandRunner:
         self.context = Context(
             group=self._group, outlet=self.event_buffer, level=level, bind=self.sessions.bind
         )
+        self.tables.shard_identity.attach(machine, self.context)
         self.set_level(level)
 
     def set_level(self, level: int) -> None:
@@ -272,7 +270,7 @@ class CommandRunner:
     def _run_one(self, command: Command, ordinal: int, index: Index, results: list[Result]) -> None:
         """Filter one command through the session table, dispatch it to its state machine, and append its result."""
         # Not even the session table may change: the children have copies of it, and take the retry.
-        if self.seal is not None and (command.client_id or command.machine not in RUNS_UNDER_SEAL):
+        if self.seal is not None and (command.client_id or not runs_under_seal(command)):
             results.append(SEALED)
             return
         self.context.ordinal = ordinal

@@ -5,5 +5,5 @@
 - `timer_table`: the pending timers.
 - `outbox`: the events that handlers have yet to take.
 - `groups`: the list of groups.
-- `shard_identity`: passes a shard's numbers to its state machine.
+- `shard_identity`: a shard's numbers.
 """

@@ -1,44 +1,93 @@
-"""`ShardIdentity`, the built-in table through which a state machine that `KnowsItsShard` learns which shard it is.
+"""`ShardIdentity`, the built-in table through which a shard learns its numbers.
 
-The list of groups is not part of a shard's log, so no command may read it. Each leader of a shard therefore declares
-the shard's numbers in the log before its first command (`raftlog.node.calls.shard_declaration`).
+The list of groups is not part of a shard's log, so no command may read it. A shard's leader therefore writes the
+numbers to the log before its first command (`raftlog.node.calls.shard_declaration`).
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final
+from typing import Any, Final
 
+import msgspec
+
+from raftlog.core.versions import CHECKS_SHARD_KEYS
 from raftlog.machine.method import command
-from raftlog.machine.state_machine import Context
-from raftlog.machine.typed_machine import Machine
+from raftlog.machine.protocols import KnowsItsShard
+from raftlog.machine.shard_key import ShardNumbers
+from raftlog.machine.state_machine import Context, StateMachine
+from raftlog.machine.typed_machine import Machine, method_name_in
 
 SHARD_IDENTITY: Final = 6
 """The number of the table in every group."""
 
 
 class ShardIdentity(Machine):
-    """A table without state, whose only command passes its arguments to the user's state machine."""
+    """Stores a shard's numbers for the check of keys, and passes them to a state machine that `KnowsItsShard`.
+
+    Invariants:
+
+    - `numbers` is None below `CHECKS_SHARD_KEYS`, so that snapshots and digests are those of earlier releases.
+    - `numbers` is the `Context._shard` of the group's commands.
+    - A group's numbers never change. A split creates other groups, which begin with an empty table.
+    """
 
     name = "raftlog.shard"
     version = 1
 
     def __init__(self) -> None:
-        self.on_declared: Callable[[int, int, bool, Context], None] | None = None
+        self.numbers: ShardNumbers | None = None
+        self._on_declared: Callable[[int, int, bool, Context], None] | None = None
+
+    def attach(self, machine: StateMachine, context: Context) -> None:
+        """Serve this instance of the user's state machine, whose commands get this context."""
+        self._on_declared = machine.adopt_shard_numbers if isinstance(machine, KnowsItsShard) else None
+        context._shard = self.numbers
 
     @command
     def declare(self, context: Context, shard: int, shards: int, is_child: bool) -> None:
-        """Declare that this group is one of `shards` shards, and whether a split has created the group."""
-        if self.on_declared is not None:
-            self.on_declared(shard, shards, is_child, context)
+        """Tell the user's state machine that it is one of `shards` shards, and whether a split has created it."""
+        if self._on_declared is not None:
+            self._on_declared(shard, shards, is_child, context)
+
+    @command
+    def record(self, context: Context, shard: int, shards: int) -> None:
+        """Store the shard's numbers, so that all later commands may store only the keys of this shard."""
+        if context.level >= CHECKS_SHARD_KEYS:
+            self.numbers = context._shard = ShardNumbers(shard, shards)
 
     def check(self, body: bytes, *, query: bool = False) -> str | None:
-        """Reject all calls of clients. The leader's own command bypasses this check."""
+        """Reject all calls of clients. The leader's own commands bypass this check."""
         return "only a shard's leader declares its numbers"
 
     def capture(self) -> object:
-        return None
+        return self.numbers
 
-    def write(self, view: object) -> Iterator[bytes]:
-        return iter(())
+    def write(self, view: Any) -> Iterator[bytes]:
+        """Serialize the captured numbers as one chunk. An empty table yields no chunk."""
+        if view is not None:
+            yield msgspec.msgpack.encode(_Chunk(view.shard, view.shards))
 
     def restore(self, chunks: Iterable[bytes], version: int) -> None:
-        """Do nothing, because snapshots have no chunk of this table."""
+        for chunk in map(_decode_chunk, chunks):
+            self.numbers = ShardNumbers(chunk.shard, chunk.shards)
+
+
+class _Chunk(msgspec.Struct, frozen=True, array_like=True, tag="shard"):
+    """A shard's numbers in a snapshot."""
+
+    shard: int
+    shards: int
+
+
+_decode_chunk = msgspec.msgpack.Decoder(_Chunk).decode
+_CHUNK_PREFIX: Final = b"\x93" + msgspec.msgpack.encode("shard")
+"""The prefix of the table's chunk: an array of three that starts with the tag."""
+
+
+def is_chunk_of_shard_identity(chunk: bytes) -> bool:
+    """Return whether a chunk in a snapshot's first section has a shard's numbers."""
+    return chunk.startswith(_CHUNK_PREFIX)
+
+
+def may_change_user_state(body: bytes) -> bool:
+    """Return whether a command of the table may reach the user's state machine."""
+    return method_name_in(body) != ShardIdentity.record.name

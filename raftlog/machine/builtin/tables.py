@@ -15,7 +15,12 @@ from raftlog.core.versions import DECLARES_SHARDS, HAS_HANDLERS, HAS_TIMERS, MAN
 from raftlog.machine.builtin.groups import Groups
 from raftlog.machine.builtin.outbox import Outbox, is_chunk_of_outbox
 from raftlog.machine.builtin.sessions import SessionLimits, Sessions
-from raftlog.machine.builtin.shard_identity import SHARD_IDENTITY, ShardIdentity
+from raftlog.machine.builtin.shard_identity import (
+    SHARD_IDENTITY,
+    ShardIdentity,
+    is_chunk_of_shard_identity,
+    may_change_user_state,
+)
 from raftlog.machine.builtin.timer_table import Timers, describe_timer_command, is_chunk_of_timers
 from raftlog.machine.seal import SEAL, describe_seal_change
 from raftlog.machine.state_machine import GROUPS, OUTBOX, SESSIONS, TIMERS
@@ -44,6 +49,8 @@ class BuiltinTable:
     is_inherited: bool
     """Whether a split passes the table to the children. If so, a seal freezes the table, and the parent drops it in
     the end. Otherwise the table keeps running in the parent, and the children begin with an empty table."""
+    changes_user_state: Callable[[bytes], bool] = lambda body: False
+    """Recognizes the commands that a seal must reject although the table is not inherited."""
     divide: Callable[[Any, Callable[[bytes], bool]], None] = lambda table, owns_call: None
     """Removes from an inherited copy what other children own. `owns_call` takes a call of the user's state machine."""
     why_not_sealable: Callable[[Any], str] = lambda table: ""
@@ -107,16 +114,18 @@ _DECLARED: Final = (
         number=SHARD_IDENTITY,
         make=lambda limits: ShardIdentity(),
         level=DECLARES_SHARDS,
-        digest_name=None,
-        is_inherited=True,  # its command changes the user's state, so a seal must reject it
+        digest_name="shard numbers",
+        is_own_chunk=is_chunk_of_shard_identity,
+        # A child has other numbers. The parent records its own even under a seal: a command may directly follow the
+        # entry that lifts the seal, before the leader could notice that the seal has rejected the numbers.
+        is_inherited=False,
+        changes_user_state=may_change_user_state,
         label="shard",
         is_internal=lambda method: True,
     ),
 )
 TABLES: Final[Mapping[int, BuiltinTable]] = {table.number: table for table in _DECLARED}
 """The built-in tables by number, in the order of their chunks in a snapshot."""
-RUNS_UNDER_SEAL: Final = frozenset((SEAL, *(table.number for table in _DECLARED if not table.is_inherited)))
-"""The numbers whose commands a sealed group still runs."""
 
 TablesView: TypeAlias = Mapping[int, object]
 """The captured views of the tables that have chunks, by number."""
@@ -190,6 +199,13 @@ class Tables:
         """Remove what belongs to other children of a split."""
         for number, table in TABLES.items():
             table.divide(self[number], owns_call)
+
+
+def runs_under_seal(command: Command) -> bool:
+    """Return whether a sealed group still runs a command that has no session."""
+    if (table := TABLES.get(command.machine)) is None:
+        return command.machine == SEAL
+    return not (table.is_inherited or table.changes_user_state(command.body))
 
 
 def display_name(command: Command) -> str:

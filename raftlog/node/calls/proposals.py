@@ -31,7 +31,7 @@ from raftlog.node.calls.error_replies import ErrorReplies, reject_all
 from raftlog.node.calls.forwarding import ForwardDeduplicator, Forwards, reply_to
 from raftlog.node.calls.handler_gate import HandlerGate
 from raftlog.node.calls.leader_feed import LeaderFeed
-from raftlog.node.calls.shard_declaration import ShardDeclaration
+from raftlog.node.calls.shard_declaration import NumbersDeclaration, ShardDeclaration
 from raftlog.node.context import GroupContext
 from raftlog.node.limits import NodeLimits
 from raftlog.node.membership.leadership_transfer import ELECTION_HEARTBEATS, TransferTracker
@@ -111,6 +111,7 @@ class ProposalQueue:
         self.handlers = HandlerGate(
             raft, self._applier, errors, lambda: history_of(context.cluster_id, group)
         )
+        self._numbers = NumbersDeclaration(raft, self._applier, lambda: context.wal.listed)
         self._shard = ShardDeclaration(raft, self._applier, lambda: context.wal.listed)
         self._arrivals = ForwardDeduplicator()
         self._has_unchecked = False
@@ -347,6 +348,8 @@ class ProposalQueue:
 
     def propose_declarations(self, now: Micros) -> Busy | NoSpace | NotLeader | None:
         """Propose the due declarations of shard and handlers. Return why other commands may not follow, or None."""
+        if self._numbers.may_be_due and (refused := self._declare(self._numbers, now)):
+            return refused
         if self._shard.may_be_due and (refused := self._declare(self._shard, now)):
             return refused
         if self.handlers.declarations or self._applier.outbox.queues:
@@ -354,7 +357,7 @@ class ProposalQueue:
         return None
 
     def _declare(
-        self, gate: HandlerGate | ShardDeclaration, now: Micros
+        self, gate: HandlerGate | NumbersDeclaration | ShardDeclaration, now: Micros
     ) -> Busy | NoSpace | NotLeader | None:
         if (due := gate.due_declaration()) is None:
             return None

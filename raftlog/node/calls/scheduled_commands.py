@@ -98,7 +98,7 @@ class TimerSchedule:
         return True
 
     def _report_foreign_keys(self, timers: Sequence[Timer]) -> None:
-        """Log an error if a timer's key is in another shard. Commands do not know their shard, so none can check."""
+        """Log an error if a timer's key is in another shard. Only the keys that a command stores can fail it."""
         if (listed := self._context.wal.listed.find(self._raft.state.group)) is None or not listed.shards:
             return
         for timer in timers:

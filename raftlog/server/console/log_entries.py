@@ -36,6 +36,7 @@ _HOUSEKEEPING = {
     "handler remove": "an operator removes a handler",
     "handler resume": "handlers resume",
     "shard declare": "the shard learns its number",
+    "shard record": "the shard begins to check its keys",
     "Timers.tick": "the clock of the timers advances",
     "Timers.resume": "timers resume",
 }
