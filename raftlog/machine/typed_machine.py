@@ -22,7 +22,7 @@ from raftlog.machine.method import Call, Method, calls_decoder
 from raftlog.machine.ready_made import ORIGINAL, added_in
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.saving.attributes import ClassState, StoredAttribute
-from raftlog.machine.saving.marks import without_marks
+from raftlog.machine.saving.marks import ByKey, marks_of, without_marks
 from raftlog.machine.saving.strategy import choose_state, detect_tables
 from raftlog.machine.serialization import MachineRefused, encode_result, split_call
 from raftlog.machine.state_machine import Context, StateMachine
@@ -221,7 +221,10 @@ class Machine(StateMachine):
             from raftlog.machine.atomic.wiring import make_atomic
 
             cls._raftlog_atomic = True
-            cls._state = cls._attributes = make_atomic(cls, Machine, _state_hints(cls), methods.values())
+            by_key = [name for name, hint in state_annotations(cls).items() if ByKey in marks_of(hint)]
+            cls._state = cls._attributes = make_atomic(
+                cls, Machine, _state_hints(cls), methods.values(), by_key
+            )
         else:
             cls._state = choose_state(cls, Machine, _state_hints, has_native_calls)
         if is_deferred:

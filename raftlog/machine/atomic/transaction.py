@@ -17,6 +17,7 @@ from raftlog.machine.atomic.key_codec import KeyCodec, key_codec
 from raftlog.machine.atomic.limits import ROW_OVERHEAD, TableLimitExceeded
 from raftlog.machine.atomic.rows import Rows
 from raftlog.machine.atomic.value_codec import ValueCodec, describe_type
+from raftlog.machine.shard_key import ShardNumbers
 from raftlog.machine.values.type_tree import type_tree
 
 ABSENT: Final[Any] = object()
@@ -41,6 +42,8 @@ class TableType:
     def __init__(self, place: str, key: Any, value: Any) -> None:
         """Build the codecs of the table at `place`, such as `Shop.orders`. Raises UnsupportedType."""
         self.place = place
+        self.is_by_key = False
+        """Whether the table has the mark `ByKey`."""
         self.keys = key_codec(type_tree(key))
         self.keys_in_utc = key_codec(type_tree(key), only_utc=True)
         self.values = ValueCodec(f"{place}[...]", value)
@@ -123,7 +126,17 @@ class UndoLog(Protocol):
 class Transaction:
     """The decoded rows and attributes of one command or query. A subclass decides when to forget rows."""
 
-    __slots__ = ("_max_held", "_room", "_tables", "attributes", "checks", "mode", "predecessor", "savepoints")
+    __slots__ = (
+        "_max_held",
+        "_room",
+        "_tables",
+        "attributes",
+        "checks",
+        "mode",
+        "predecessor",
+        "savepoints",
+        "shard",
+    )
     is_strict: ClassVar[bool]
     """Whether the rules of the feature level `STORES_WHOLE_ROWS` apply."""
 
@@ -136,6 +149,8 @@ class Transaction:
         """The transaction on the old state of a migration, whose rows may share objects with the new rows."""
         self.savepoints: UndoLog | None = None
         """None until the call's first savepoint."""
+        self.shard: ShardNumbers | None = None
+        """The shard to which the added and changed rows of `ByKey` tables must belong. None allows all keys."""
         self._tables: dict[StoredTable, OpenTable] = {}
         self._max_held = 0
         self._room = SWEEP_BYTES
@@ -198,6 +213,11 @@ class Transaction:
                     changed.append((key, data))
                     if (size := size + ROW_OVERHEAD + len(key) + len(data or b"")) > limits.MAX_CHANGED_BYTES:
                         self._check_size(table, size)
+        # The order of the slots may differ between replicas, so it must not decide which kind of error comes first.
+        if self.shard is not None:
+            for table, (_, changed) in zip(self._tables, changes, strict=True):
+                if table.type.is_by_key:
+                    self._check_keys(self.shard, table, changed)
         if limit and total + size > limit:
             growth = {
                 table.type.place: sum(_size(key, data) - _size(key, rows.get(key)) for key, data in changed)
@@ -212,6 +232,18 @@ class Transaction:
 
     def _open(self, table: StoredTable) -> OpenTable:
         return self._tables.get(table) or self._tables.setdefault(table, OpenTable())
+
+    def _check_keys(
+        self, shard: ShardNumbers, table: StoredTable, changed: list[tuple[bytes, bytes | None]]
+    ) -> None:
+        """Raise TypeError if a row of another shard is added or changed.
+
+        Old data may have such rows. A repair removes them, or assigns a whole table in which some remain as they are.
+        """
+        unpack = self.keys_of(table.type).unpack
+        for key, data in changed:
+            if data is not None and shard.is_foreign(unpack(key)) and data != table.rows.get(key):
+                shard.check(table.type.place, unpack(key))
 
     def _check_size(self, table: StoredTable, size: int) -> None:
         if self.mode is Mode.COMMAND and size > limits.MAX_CHANGED_BYTES:

@@ -2,7 +2,7 @@
 
 import dataclasses
 import inspect
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from functools import cached_property, wraps
 from pathlib import Path
@@ -35,7 +35,11 @@ _COMMAND: Final = Mode.COMMAND
 
 
 def make_atomic(
-    cls: Any, root: type, hints: Mapping[str, Any], methods: Iterable[Method[..., ..., Any]]
+    cls: Any,
+    root: type,
+    hints: Mapping[str, Any],
+    methods: Iterable[Method[..., ..., Any]],
+    by_key: Collection[str],
 ) -> AtomicState:
     """Change a subclass of `root`, which is `Machine`, and return its serializer. Raises MachineRefused."""
     if saving := inheritance.saving_classes(cls, root, SNAPSHOT_METHODS):
@@ -44,6 +48,8 @@ def make_atomic(
             "state, which could not be rolled back: keep all state in annotated attributes of a plain Machine"
         )
     state = AtomicState(cls.__name__, hints)
+    for name, table in state.tables.items():
+        table.is_by_key = name in by_key
     if any(isinstance(vars(cls).get(name), dataclasses.Field) for name in state.names):
         _add_descriptors_later(cls, state)
     else:
@@ -139,6 +145,8 @@ def _wrap(cls: type, name: str, wrap: Callable[[Any], Any]) -> None:
 
 def _as_apply(apply: Callable[..., Result]) -> Callable[..., Result]:
     def attempt(self: Any, command: bytes, context: Context) -> Result:
+        if context._shard is not None:
+            self._raftlog_store.transaction.shard = context._shard
         result = apply(self, command, context)
         if result.kind is not _OK:
             self._raftlog_store.roll_back()
@@ -197,12 +205,17 @@ def _as_call(function: Callable[..., Any], mode: Mode) -> Callable[..., Any]:
         for context, _ in contexts:
             context._atomic_machine = self
         rollbacks = []
+
+        def work() -> Any:
+            store.transaction.shard = contexts[0][0]._shard if contexts else None
+            return function(self, *args, **kwargs)
+
         try:
             if store.is_in_call():
                 return function(self, *args, **kwargs)
             # Several sessions may end in one command, and a unit test may reuse its context.
             rollbacks = [context._savepoint() for context, _ in contexts]
-            return store.run(self, mode, lambda: function(self, *args, **kwargs))
+            return store.run(self, mode, work)
         except BaseException:
             for roll_back in rollbacks:
                 roll_back()

@@ -14,6 +14,7 @@ from raftlog import ByKey, Ok, Table, command, query
 from raftlog.admin.members import ChangeNotDone
 from raftlog.admin.splits import begin_trial, end_trial, plan_split, split_machine
 from raftlog.checks import division
+from raftlog.core.versions import CHECKS_SHARD_KEYS
 from raftlog.machine.atomic import rows
 from raftlog.machine.atomic.record_file import RecordFile
 from raftlog.node.splitting import preparer, state_copier
@@ -202,14 +203,15 @@ async def test_a_trial_checks_the_first_part_of_keys_and_ranges(world):
     assert f"stores the key ({THERE!r}, 0) of shard 1" in (await plan_split(members, "shop", 2)).problem
 
 
-@cluster_test(machine=CarelessShop, nodes=1)
+@cluster_test(machine=CarelessShop, nodes=1, level=CHECKS_SHARD_KEYS - 1)
 async def test_misplaced_rows_are_reported_until_the_last_is_removed(world):
     members, host = await fill(world), leader_of(world)
     await begin_split(world, "shop", 2)
     await asyncio.sleep(5)
     async with client_of(world, "c") as client:
         await client.call(CarelessShop.gift, HERE, THERE, 150)
-        assert f"gift has stored the key ({THERE!r}, 0) of shard 1" in await warnings_of(members)
+        await asyncio.sleep(1)
+        assert f"orders of shard 0 has the key ({THERE!r}, 0) of shard 1" in await warnings_of(members)
         await members.operator.snapshot(members.known[0], 1)
         await asyncio.sleep(5)
         await host.crash()
@@ -248,11 +250,11 @@ async def check_bank(world, name):
         assert "attribute balances" not in await warnings_of(members)
 
 
-@cluster_test(machine=AtomicBank, nodes=1)
+@cluster_test(machine=AtomicBank, nodes=1, level=CHECKS_SHARD_KEYS - 1)
 async def test_an_atomic_class_has_the_usual_checks(world):
     await check_bank(world, "AtomicBank")
 
 
-@cluster_test(machine=TableBank, nodes=1)
+@cluster_test(machine=TableBank, nodes=1, level=CHECKS_SHARD_KEYS - 1)
 async def test_a_table_beside_a_set_has_the_usual_checks(world):
     await check_bank(world, "TableBank")

@@ -12,7 +12,7 @@ from raftlog import ByKey, Context, LeadershipLost, Machine, Ok, command, shard_
 from raftlog.admin.members import ChangeNotDone
 from raftlog.admin.splits import begin_trial, end_trial, plan_split, split_machine
 from raftlog.admin.status import cluster_problem, settled_status
-from raftlog.core.versions import LEVEL
+from raftlog.core.versions import CHECKS_SHARD_KEYS, LEVEL
 from raftlog.server.splitting import replica_trial, trials
 from raftlog.util.process_limits import MemoryUse
 from statemachines.kv import KeyValue, Put
@@ -135,7 +135,7 @@ async def test_a_split_ends_its_trial_and_the_shards_can_be_tried_again(world):
     assert await findings(members, shards=4) == {("Bank.give", "other_shard"): 1}
 
 
-@cluster_test(machine=Bank, nodes=1)
+@cluster_test(machine=Bank, nodes=1, level=CHECKS_SHARD_KEYS - 1)
 async def test_a_misplaced_key_is_reported_until_it_is_removed(world):
     members, host = await operator_of(world), leader_of(world)
     await split_machine(members, "bank", 2)
@@ -145,7 +145,8 @@ async def test_a_misplaced_key_is_reported_until_it_is_removed(world):
         await asyncio.sleep(5)
         assert "ByKey" not in await warnings_of(members)
         await client.call(Bank.give, HERE, THERE, 1)
-        assert f"Bank.give has stored the key {THERE!r} of shard 1" in await warnings_of(members)
+        await asyncio.sleep(1)
+        assert f"balances of shard 0 has the key {THERE!r} of shard 1" in await warnings_of(members)
 
         await client.call(Bank.ban, HERE, [THERE])
         await members.operator.snapshot(members.known[0], 1)
@@ -213,7 +214,7 @@ class Indexed(KeyValue):
         context.cancel_timer(f"alarm {other}")
 
 
-@cluster_test(machine=Indexed, nodes=1)
+@cluster_test(machine=Indexed, nodes=1, level=CHECKS_SHARD_KEYS - 1)
 async def test_the_keys_and_timers_of_a_subclass_of_kv_are_checked(world):
     members, methods = await operator_of(world), (Indexed.put_both, Indexed.disarm, Indexed.arm)
     async with client_of(world, "c") as client:
@@ -231,7 +232,8 @@ async def test_the_keys_and_timers_of_a_subclass_of_kv_are_checked(world):
         }
         await split_machine(members, "indexed", 2)
         await client.call(Indexed.put_both, HERE, THERE)
-        assert "Indexed.put_both has stored" in await warnings_of(members)
+        await asyncio.sleep(1)
+        assert f"_items of shard 0 has the key {THERE!r}" in await warnings_of(members)
 
 
 class Till(Machine):
