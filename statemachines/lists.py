@@ -1,7 +1,7 @@
 """`Lists`, a state machine whose transactions append to and read several lists of integers atomically."""
 
 from collections.abc import Iterable, Iterator
-from typing import Annotated, Any
+from typing import Annotated, Any, ClassVar
 
 import msgspec
 
@@ -70,6 +70,9 @@ class Lists(Machine):
     Example:
         await client.call(Lists.txn, (Expect("a", 0), Append("a", 1), Read("b")))
     """
+
+    _helper_classes: ClassVar[tuple[type, ...]] = ()
+    """Lets a subclass's failed command be rolled back. The state consists of plain containers alone."""
 
     def __init__(self) -> None:
         self._lists: dict[str, list[int]] = {}

@@ -4,7 +4,7 @@ import heapq
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import timedelta
 from itertools import chain
-from typing import Annotated, Any
+from typing import Annotated, Any, ClassVar
 
 import msgspec
 
@@ -106,6 +106,9 @@ class Queue(Machine):
     """
 
     console_view = "statemachines.console:items"
+
+    _helper_classes: ClassVar[tuple[type, ...]] = ()
+    """Lets a subclass's failed command be rolled back. The state consists of plain containers alone."""
 
     def __init__(self) -> None:
         self._values: dict[int, bytes] = {}

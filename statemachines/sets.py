@@ -1,7 +1,7 @@
 """A grow-only set that keeps the order in which elements were added."""
 
 from collections.abc import Iterable, Iterator
-from typing import Annotated, Any
+from typing import Annotated, Any, ClassVar
 
 import msgspec
 
@@ -40,6 +40,9 @@ class GrowSet(Machine):
         is_new = await client.call(GrowSet.add, "ann")
         elements = await client.call(GrowSet.since, 0)
     """
+
+    _helper_classes: ClassVar[tuple[type, ...]] = ()
+    """Lets a subclass's failed command be rolled back. The state consists of plain containers alone."""
 
     def __init__(self) -> None:
         self._order: list[str] = []

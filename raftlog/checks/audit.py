@@ -436,8 +436,7 @@ class Audit:
                     f"returns a number of more than 64 bits{place}: limit it, or make it a Decimal or str"
                 )
             else:
-                advice = traits_of(type(machine)).rollback_advice
-                reason = f"raised {describe_fault(error, changed=changed, alternative=advice)}"
+                reason = f"raised {describe_fault(error, changed=changed)}"
             self._report("fault", f"{command_text} {reason}", error, changed_state=changed, after=this_call)
         # A declared error promises clients that nothing happened.
         if result.kind in (Kind.ERROR, Kind.BAD_COMMAND) and changed:
@@ -446,8 +445,7 @@ class Audit:
                 "rollback",
                 f"{command_text} changed the state and then raised"
                 f" {raised}{self._location(context, location_of_declared)}:"
-                " a declared error means that nothing happened, so raise it before changing anything"
-                f"{traits_of(type(machine)).rollback_advice}",
+                " a declared error means that nothing happened, so raise it before changing anything",
             )
         # Check the result and the user's invariant, then record the command for the comparison with other replicas.
         self._check_result(

@@ -12,21 +12,28 @@ from raftlog.machine.state_machine import StateMachine
 T = TypeVar("T")
 
 _ATOMIC: Final = "raftlog.machine.atomic."
-_CODECS: Final = (f"{_ATOMIC}transaction", f"{_ATOMIC}value_codec")
-_STORING: Final = ("Store._store", "_reject_new_attributes", "Table.__setitem__")
+_TRACKING: Final = "raftlog.machine.tracking."
+_CODECS: Final = (
+    f"{_ATOMIC}transaction",
+    f"{_ATOMIC}value_codec",
+    f"{_TRACKING}commit",
+    f"{_TRACKING}trackers",
+    f"{_TRACKING}record_trackers",
+)
+_STORING: Final = ("Store._store", "_reject_new_attributes", "Table.__setitem__", "TrackedState.prepare")
 
 
 def read_states(machines: Sequence[StateMachine], read: Callable[[], T]) -> T:
-    """Call `read` between two commands. Atomic state machines treat it as a query, and discard what it changes."""
+    """Call `read` between two commands. State machines treat it as a query, and undo what it changes."""
     for machine in machines:
         read = partial(access_to(machine).read, read)
     return read()
 
 
 def is_unstorable(error: BaseException | None) -> bool:
-    """Return whether a command of an atomic class has failed because a key or value does not fit its annotation."""
+    """Return whether a command has failed because a restore would not bring back what the command has stored."""
     return isinstance(error, TypeError) and any(
-        _module(frame).startswith(_ATOMIC) and frame.f_code.co_qualname in _STORING
+        _module(frame).startswith((_ATOMIC, _TRACKING)) and frame.f_code.co_qualname in _STORING
         for frame, _ in walk_tb(error.__traceback__)
     )
 

@@ -25,6 +25,7 @@ from raftlog.machine.state_kinds import (
     unwrapped_machine,
 )
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.tracking.state import untracked
 from raftlog.machine.typed_machine import Machine, state_annotations
 from raftlog.machine.values.nodes import children, unwrapped
 from raftlog.machine.values.type_tree import UnsupportedType, is_table, type_tree
@@ -130,7 +131,8 @@ def keep_keys(machine: StateMachine, owns: Owns) -> None:
     names, tables = attributes_marked(type(machine), ByKey), table_names(type(machine))
     access_to(machine).keep_rows(names, owns)
     if machine._state is None:
-        _keep_entries(machine, names, owns)
+        with untracked(machine):
+            _keep_entries(machine, names, owns)
     else:
         machine._state.change(
             machine, _keep_entries, machine, [name for name in names if name not in tables], owns

@@ -9,7 +9,7 @@ import inspect
 import re
 import zlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import cached_property, partial
+from functools import cached_property, partial, wraps
 from types import MethodType, SimpleNamespace
 from typing import (
     Annotated,
@@ -46,6 +46,8 @@ from raftlog.machine.serialization import (
 )
 from raftlog.machine.shard_key import ShardBy, ShardRule
 from raftlog.machine.state_machine import Context, StateMachine
+from raftlog.machine.tracking.state import SLOT
+from raftlog.machine.tracking.undo_log import running
 from raftlog.machine.values.caches import with_limited_cache
 from raftlog.machine.values.codec import ARGUMENTS, RESULTS, decoder, own_decoder, own_encoder
 from raftlog.machine.values.converter_warning import Place
@@ -122,7 +124,19 @@ class Method(Generic[Direct, Wire, R_co]):
     def __get__(
         self, instance: object | None, owner: type
     ) -> "Method[Direct, Wire, R_co] | Callable[Direct, R_co]":
-        return self if instance is None else MethodType(self.direct or self.function, instance)
+        return self if instance is None else MethodType(self._function_for(instance), instance)
+
+    def _function_for(self, machine: object) -> Callable[..., R_co]:
+        """Return what a direct call runs. Within another call, that takes no further frame of the recursion limit."""
+        if getattr(machine, "_raftlog_plan", None) is not None:
+            state = getattr(machine, SLOT, None)
+            if state is None or not (state.is_managed or running.state is state):
+                return self._as_transaction
+        return self.direct or self.function
+
+    @cached_property
+    def _as_transaction(self) -> Callable[..., R_co]:
+        return as_transaction(lambda *args, **kwargs: (self.direct or self.function)(*args, **kwargs), self)
 
     def __call__(self, machine: object = None, /, *args: Direct.args, **kwargs: Direct.kwargs) -> R_co:
         """Run the method on a state machine, as `Base.add(self, 3)` does in a subclass.
@@ -131,7 +145,7 @@ class Method(Generic[Direct, Wire, R_co]):
             TypeError: the first argument is not a state machine, as in the mistake `client.call(Counter.add(3))`.
         """
         if isinstance(machine, StateMachine):
-            return (self.direct or self.function)(machine, *args, **kwargs)
+            return self._function_for(machine)(machine, *args, **kwargs)
         name, has_arguments = self.__qualname__, machine is not None or args or kwargs
         raise TypeError(
             f"{name} is called without a state machine instance: write "
@@ -179,6 +193,24 @@ class QueryMethod(Method[Direct, Wire, R_co]):
 
 class QueryWithErrors(QueryMethod[Direct, Wire, R_co]):
     """For type checkers, a query that declares errors. A watch yields those too."""
+
+
+def as_transaction(
+    function: Callable[..., R], method: Method[..., ..., Any] | None = None
+) -> Callable[..., R]:
+    """Wrap a hook, or the function of `method`, so that a direct call on a plain instance is a transaction."""
+    original = function if method is None else method.function
+
+    @wraps(original)
+    def call(machine: object, /, *args: Any, **kwargs: Any) -> Any:
+        from raftlog.machine.tracking.plain_calls import call_directly
+
+        return call_directly(function, machine, args, kwargs, is_query=isinstance(method, QueryMethod))
+
+    for name in ("cache_clear", "cache_info"):
+        if hasattr(original, name):
+            setattr(call, name, getattr(original, name))
+    return call
 
 
 class _CommandDecorator:

@@ -15,8 +15,9 @@ _MARK: Final = "_raftlog_rolled_back"
 
 
 def rolls_back(machine: type) -> bool:
-    """Return whether a class runs its commands in transactions: an atomic class, or an `SqlMachine`."""
-    return bool(getattr(machine, "_raftlog_atomic", False) or getattr(machine, "_raftlog_rolls_back", False))
+    """Return whether a failed command leaves a class's whole state as it was: unless the class saves some itself."""
+    plan = getattr(machine, "_raftlog_plan", None)
+    return bool(getattr(machine, "_raftlog_rolls_back", False) or (plan is not None and plan.is_complete))
 
 
 def mark_rolled_back(error: BaseException) -> None:

@@ -13,9 +13,11 @@ from typing import Any, Protocol, TypeVar
 
 from raftlog.machine.protocols import KeepsFiles, SharesFiles
 from raftlog.machine.result import Result
+from raftlog.machine.rollback import rolls_back
 from raftlog.machine.saving.shared_file import SharedFile
-from raftlog.machine.serialization import USER_ERRORS
-from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.serialization import USER_ERRORS, MachineRefused
+from raftlog.machine.state_machine import Context, StateMachine
+from raftlog.machine.tracking.state import idle_state, tracked_state
 
 T = TypeVar("T")
 
@@ -45,11 +47,9 @@ class StateTraits:
             "store it in the database or topics" if has_files else "annotate it in the class body"
         )
         """How to get the value of an unsaved attribute into snapshots."""
-        self.undoes_faults = is_atomic(machine)
-        """Whether a command that raises leaves even the attributes unchanged."""
-        self.rollback_advice = ", or add atomic=True to the class" if saving and saving.by_name else ""
-        """The clause that says how to get failed commands undone, if that is possible."""
-        self.decodes_in_calls = is_atomic(machine)
+        self.undoes_faults = rolls_back(unwrapped_class(machine))
+        """Whether a command that raises leaves the whole state unchanged."""
+        self.decodes_in_calls = bool(tables)
         """Whether each call decodes and encodes what it uses, which makes tracing slow."""
         self.implicit_errors = {"TableLimitExceeded"} if is_atomic(machine) else set[str]()
         """The names of the errors that raftlog may declare for the commands."""
@@ -115,7 +115,8 @@ class StateAccess:
 
     def read(self, work: Callable[[], T]) -> T:
         """Run work that reads the instance as a query would."""
-        return work()
+        machine = unwrapped_machine(self.machine)
+        return work() if (state := idle_state(machine)) is None else state.run_query(machine, work)
 
     def track_reads(self) -> ReadTracker:
         """Return a new tracker. An instance has at most one open tracker."""
@@ -258,6 +259,38 @@ def access_to(machine: StateMachine) -> StateAccess:
     saving = getattr(unwrapped_class(type(machine)), "_state", None)
     access: type[StateAccess] = getattr(saving, "access", StateAccess)
     return access(machine)
+
+
+def manage(machine: StateMachine, level: int | None = None) -> None:
+    """Note that raftlog itself runs all calls of an instance, and at which feature level."""
+    if (state := tracked_state(inner := unwrapped_machine(machine))) is not None:
+        state.is_managed = True
+        if level is not None:
+            state.set_level(inner, level)
+
+
+def check_whole_state(machine: StateMachine) -> None:
+    """Check a state that no command has built, as a commit would. Raises MachineRefused if a restore would change it."""
+    if (state := tracked_state(inner := unwrapped_machine(machine))) is None:
+        return
+    if problem := state.untrackable(inner):
+        raise MachineRefused(problem)
+    try:
+        state.adopt_all(inner, is_strict=True)
+    except TypeError as error:
+        raise MachineRefused(str(error)) from None
+
+
+def prepare_calls(machine: StateMachine) -> None:
+    """Let the write barrier adopt a state now, and not at the start of the next call. That takes time for each object."""
+    if (state := idle_state(inner := unwrapped_machine(machine))) is not None:
+        state.settle(inner)
+
+
+def run_hook(machine: StateMachine, context: Context, hook: Callable[..., T], *args: object) -> T:
+    """Run code of an instance that is no command, but may change the state, as one transaction."""
+    state = idle_state(inner := unwrapped_machine(machine))
+    return hook(*args) if state is None else state.run_command(inner, (context,), hook, *args)
 
 
 def for_other_threads(machine: T) -> T:

@@ -16,6 +16,7 @@ from uuid import UUID
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
 from raftlog.core.versions import (
+    COMMANDS_ARE_ATOMIC,
     HAS_NOW,
     HAS_TIMERS,
     HAS_UNIQUE_IDS,
@@ -277,7 +278,7 @@ class Context:
                 self.index,
                 self.ordinal,
                 self.level,
-                keep_on_error and self.level >= KEEPS_EFFECTS,
+                keep_on_error and KEEPS_EFFECTS <= self.level < COMMANDS_ARE_ATOMIC,
             )
 
     @property
@@ -392,7 +393,8 @@ class Context:
         self.timer_changes.append(change_type(self.ordinal, stored, call, due, trusts_clock, self.version))
 
     def _change_type(self, keep_on_error: bool) -> type[TimerChange]:
-        return KeptTimerChange if keep_on_error and self.level >= KEEPS_EFFECTS else TimerChange
+        is_kept = keep_on_error and KEEPS_EFFECTS <= self.level < COMMANDS_ARE_ATOMIC
+        return KeptTimerChange if is_kept else TimerChange
 
     def savepoint(self) -> AbstractContextManager[None]:
         """Return a block whose changes are rolled back if it raises, so that the command can catch the error and go on.
@@ -415,8 +417,11 @@ class Context:
         """
         if self._atomic_machine is None:
             raise TypeError(
-                "context.savepoint() works only in a command of an atomic class, because raftlog cannot roll back any "
-                "other state: give the class a Table or atomic=True. In an SqlMachine, use self.db.part()"
+                f"savepoints need feature level {COMMANDS_ARE_ATOMIC}, and the cluster is at {self.level}: upgrade all "
+                "its members"
+                if self.level < COMMANDS_ARE_ATOMIC
+                else "context.savepoint() works only within a command, and cannot roll back a state that the class saves "
+                "with its own capture, write and restore: check before you change that state"
             )
         block: AbstractContextManager[None] = self._atomic_machine._raftlog_savepoint(self)
         return block

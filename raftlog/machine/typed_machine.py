@@ -6,26 +6,30 @@ only.
 """
 
 import copy
+import inspect
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from functools import cache
+from contextlib import AbstractContextManager
+from functools import cache, wraps
 from typing import Any, ClassVar, Final, get_args, get_origin
 
 import msgspec
 
 from raftlog.core.entry import Command
-from raftlog.core.versions import FILLS_DEFAULTS, LEVEL
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, FILLS_DEFAULTS, LEVEL
 from raftlog.machine import inheritance
 from raftlog.machine.errors import MachineError, encode_error, is_declared
 from raftlog.machine.event import AnyEvent
-from raftlog.machine.method import Call, Method, calls_decoder
+from raftlog.machine.method import Call, Method, as_transaction, calls_decoder
 from raftlog.machine.ready_made import ORIGINAL, added_in
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.saving.attributes import ClassState, StoredAttribute
 from raftlog.machine.saving.marks import ByKey, marks_of, without_marks
-from raftlog.machine.saving.strategy import choose_state, detect_tables
+from raftlog.machine.saving.strategy import SNAPSHOT_METHODS, choose_state, detect_tables
 from raftlog.machine.serialization import MachineRefused, encode_result, split_call
 from raftlog.machine.state_machine import Context, StateMachine
+from raftlog.machine.tracking.plan import Plan, plan_for
+from raftlog.machine.tracking.state import SLOT, idle_state, tracked_state
 from raftlog.machine.values.ordered_sets import order_attributes
 from raftlog.machine.values.type_tree import UnknownZone, is_table, without_table_alias
 from raftlog.machine.values.validation import InvalidValue
@@ -161,6 +165,8 @@ class Machine(StateMachine):
                 return self.value
     """
 
+    __slots__ = (SLOT,)
+
     http_front_end: ClassVar[str] = ""
     """The `module:name` of routes for the HTTP port (`raftlog.server.http.front_end`). Inherited."""
     tcp_front_end: ClassVar[str] = ""
@@ -190,6 +196,11 @@ class Machine(StateMachine):
     _saving_bases: ClassVar[tuple[type, ...]] = ()
     """The base classes whose own `capture`, `write` and `restore` this class inherits."""
     _raftlog_atomic: ClassVar[bool] = False
+    """Whether the class has a `Store`: for its tables, or for the logs of earlier releases with `atomic=True`."""
+    _raftlog_plan: ClassVar[Plan | None] = None
+    """What the write barrier tracks. None if the class answers for its whole state itself."""
+    _wants_partial_changes: ClassVar[bool] = False
+    """Whether the class says `atomic=False`. It must still load for old logs, but no node serves it."""
     _composed: ClassVar[bool]
     """Set on a class whose snapshot methods were generated from those of its base classes."""
 
@@ -198,7 +209,7 @@ class Machine(StateMachine):
         *,
         emits: Sequence[type[AnyEvent]] | None = None,
         predecessor: type[StateMachine] | None = None,
-        atomic: bool = False,
+        atomic: bool | None = None,
     ) -> None:
         super().__init_subclass__(emits=emits, predecessor=predecessor)
         cls.name = cls.__dict__.get("name", cls.__name__)
@@ -217,7 +228,11 @@ class Machine(StateMachine):
         def has_native_calls() -> bool:
             return all(each.call.is_native and each.call.has_native_result for each in methods.values())
 
-        if atomic or cls._raftlog_atomic or _has_tables(cls):
+        cls._wants_partial_changes = atomic is False
+        ignored: tuple[str, ...] = ()
+        saves_itself = bool(inheritance.saving_classes(cls, Machine, SNAPSHOT_METHODS))
+        if (atomic and not saves_itself) or cls._raftlog_atomic or _has_tables(cls):
+            from raftlog.machine.atomic.store import STORE
             from raftlog.machine.atomic.wiring import make_atomic
 
             cls._raftlog_atomic = True
@@ -225,8 +240,12 @@ class Machine(StateMachine):
             cls._state = cls._attributes = make_atomic(
                 cls, Machine, _state_hints(cls), methods.values(), by_key
             )
+            ignored = (STORE, *cls._attributes.table_names)
         else:
             cls._state = choose_state(cls, Machine, _state_hints, has_native_calls)
+        cls._raftlog_plan = plan_for(cls, Machine, SNAPSHOT_METHODS, ignored)
+        if cls._raftlog_plan is not None:
+            _wrap_overrides(cls)
         if is_deferred:
             for name in ("_commands", "_queries", "checked_from"):
                 setattr(cls, name, _Deferred(name))
@@ -239,7 +258,9 @@ class Machine(StateMachine):
         return cls in other.__mro__ if cls is Machine else super().__subclasshook__(other)
 
     def apply(self, command: bytes, context: Context) -> Result:
-        """Decode a command, run its method, and encode the return value or the declared error."""
+        """Decode a command, run its method as a transaction, and encode the return value or the declared error."""
+        if self._raftlog_plan is not None and (state := idle_state(self, context.level)) is not None:
+            return state.apply(self, Machine.apply, command, context)
         table = self._commands
         try:
             call = table.decode(command)
@@ -263,7 +284,8 @@ class Machine(StateMachine):
         self, commands: Sequence[Command], context: Context, results: list[Result], end: int
     ) -> None:
         """Apply a batch of commands. This inlines `apply`, as a call per command would cost a fifth of the time."""
-        if type(self).apply is not Machine.apply:
+        is_tracked = self._raftlog_plan is not None and context.level >= COMMANDS_ARE_ATOMIC
+        if is_tracked or type(self).apply is not Machine.apply:
             super().apply_run(commands, context, results, end)
             return
         decode, rows, fields, append = (
@@ -304,6 +326,8 @@ class Machine(StateMachine):
                 append(Result(_OK, row.encode_other(value, context.level)))
 
     def query(self, query: bytes) -> Result:
+        if self._raftlog_plan is not None and (state := idle_state(self)) is not None:
+            return state.run_query(self, Machine.query, self, query)
         table = self._queries
         try:
             call = table.decode(query)
@@ -376,6 +400,11 @@ class Machine(StateMachine):
         """
         return self._attributes.view(self, has_more=self._attributes is not self._state)
 
+    def _raftlog_savepoint(self, context: Context) -> AbstractContextManager[None]:
+        state = tracked_state(self)
+        assert state is not None, "only a transaction lends its instance to the context"
+        return state.savepoint(self, context)
+
     def _succeed(self, old: StateMachine) -> None:
         """Copy the attributes that the predecessor annotates with the same type, then call `migrate` if it exists."""
         if self._state is not None and old._state is not None:
@@ -398,6 +427,36 @@ class Machine(StateMachine):
 
             chunks = with_tables_as_dicts(chunks, self._attributes.saved_types)
         self._attributes.restore(self, chunks)
+
+
+def _wrap_overrides(cls: Any) -> None:
+    """Let a transaction cover a class's own `apply`, `query` and hooks, and not only the methods of `Machine`."""
+
+    def in_command(apply: Callable[..., Result]) -> Callable[..., Result]:
+        def call(self: Machine, command: bytes, context: Context) -> Result:
+            state = idle_state(self, context.level)
+            return (
+                apply(self, command, context) if state is None else state.apply(self, apply, command, context)
+            )
+
+        return call
+
+    def in_query(query: Callable[..., Result]) -> Callable[..., Result]:
+        def call(self: Machine, body: bytes) -> Result:
+            state = idle_state(self)
+            return query(self, body) if state is None else state.run_query(self, query, self, body)
+
+        return call
+
+    # An inherited hook stays unwrapped, because a wrapper would make this class its owner in `join_bases`.
+    hooks = {name: as_transaction for name in inheritance.HOOKS if name in vars(cls)}
+    for name, wrap in ({"apply": in_command, "query": in_query} | hooks).items():
+        function = getattr(cls, name)
+        is_wrapped = getattr(function, "_begins_transaction", None) is function
+        if inspect.isfunction(function) and function is not getattr(Machine, name, None) and not is_wrapped:
+            wrapper: Any = wraps(function)(wrap(function))
+            wrapper._as_written, wrapper._begins_transaction = inheritance.as_written(function), wrapper
+            setattr(cls, name, wrapper)
 
 
 def _build_tables(cls: type[Machine]) -> None:

@@ -5,6 +5,7 @@ It reads each page once, in file order, which takes a tenth of the time of readi
 https://www.sqlite.org/fileformat2.html.
 """
 
+import contextlib
 import functools
 import sqlite3
 import struct
@@ -18,7 +19,7 @@ from typing import Any, ClassVar
 
 import xxhash
 
-from raftlog.core.versions import LEVEL, OBEYS_KEY_PRAGMAS, PROGRAM_FUNCTIONS
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL, OBEYS_KEY_PRAGMAS, PROGRAM_FUNCTIONS
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Event
 from raftlog.machine.leader_view import PATIENT_CALLER, LeaderView
@@ -222,6 +223,16 @@ class SqlMachine(Machine):
                 raise
             call = self._commands.decode(command)
             return _declared_error(self._commands.rows[type(call)], declared, context.level)
+
+    @contextlib.contextmanager
+    def _raftlog_savepoint(self, context: Context) -> Iterator[None]:
+        discard_effects = context._savepoint()
+        try:
+            with self.db.part():
+                yield
+        except BaseException:
+            discard_effects()
+            raise
 
     def constraint_failed(self, error: sqlite3.IntegrityError) -> Exception:
         """Return the exception to raise when a command violates a constraint and does not catch the error.
@@ -484,11 +495,18 @@ def _as_command(function: Callable[..., Any]) -> Callable[..., Any]:
 
     @functools.wraps(function)
     def run(self: SqlMachine, *args: Any, **kwargs: Any) -> Any:
+        # `session_ended` gets its context as the second argument.
+        passed_context = (
+            next((argument for argument in args if isinstance(argument, Context)), None) or Context()
+        )
+        outer = passed_context._atomic_machine
+        if passed_context.level >= COMMANDS_ARE_ATOMIC:
+            passed_context._atomic_machine = self
         try:
-            if args and isinstance(args[0], Context):
-                return self.db.command(lambda context: function(self, context, *args[1:], **kwargs), args[0])
-            # `session_ended` gets its context as the second argument.
-            passed_context = next((argument for argument in args if isinstance(argument, Context)), Context())
+            if args and args[0] is passed_context:
+                return self.db.command(
+                    lambda context: function(self, context, *args[1:], **kwargs), passed_context
+                )
             context = (
                 passed_context
                 if passed_context.level >= SAME_ON_ALL_BUILDS_LEVEL
@@ -497,6 +515,8 @@ def _as_command(function: Callable[..., Any]) -> Callable[..., Any]:
             return self.db.command(lambda _: function(self, *args, **kwargs), context)
         except sqlite3.IntegrityError as error:
             raise self.constraint_failed(error) from error.__cause__
+        finally:
+            passed_context._atomic_machine = outer
 
     run._raw = function  # type: ignore[attr-defined]
     return run

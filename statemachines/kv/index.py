@@ -7,7 +7,7 @@ keys are left to later commands.
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Iterator, MutableMapping
-from itertools import filterfalse
+from itertools import chain, filterfalse
 from typing import Any, TypeVar
 
 from sortedcontainers import SortedList
@@ -92,7 +92,7 @@ def cut_prefix(index: "SortedList[str]", prefix: str) -> list[list[str]]:
         is_whole = stop - start == len(keys)
         runs.append(keys if is_whole else keys[start:stop])
         inner._lists[at] = keys[:start] + keys[stop:]
-    _repair(inner)
+    _repair(inner, runs)
     return runs
 
 
@@ -121,12 +121,14 @@ def cut_keys(index: "SortedList[str]", keys: list[str]) -> list[list[str]]:
             run = wanted if len(kept) + len(wanted) == len(present) else list(filter(is_wanted, present))
         if run:
             runs.append(run)
-    _repair(inner)
+    _repair(inner, runs)
     return runs
 
 
-def _repair(index: Any) -> None:
-    """Recompute what a `SortedList` derives from its sublists."""
+def _repair(index: Any, removed: list[list[str]]) -> None:
+    """Recompute what a `SortedList` derives from its sublists, and tell the index of a subclass what to roll back."""
+    if hasattr(index, "note_removal"):
+        index.note_removal(list(chain.from_iterable(removed)))
     index._lists[:] = filter(None, index._lists)
     index._maxes[:] = [keys[-1] for keys in index._lists]
     index._len = sum(map(len, index._lists))

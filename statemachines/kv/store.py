@@ -158,7 +158,9 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         "diff_keys", "roll_back_key", "roll_back_keys",
     )  # fmt: skip
     """The methods that add up the versions of all shards, or that may be given the version of another shard."""
-    _keyed_state: ClassVar[tuple[str, ...]] = ("_items",)
+    _helper_classes: ClassVar[tuple[type, ...]] = (History, Bounds, LiveItems, _Lease)
+    """The objects that change in place, so that a subclass's failed command can be rolled back."""
+    _keyed_state: ClassVar[tuple[str, ...]] = ("_items", "_keys")
     """Checked like `ByKey` attributes, because the commands of a subclass can store any key."""
     allow_bypass: ClassVar[bool] = False
     """Set this in a subclass to allow transactions and the like, although they bypass its `put` or `delete`."""

@@ -49,10 +49,10 @@ def describe(error: BaseException) -> str:
     return f"{type(error).__name__}{': ' if message else ''}{message}{f', in {location}' if location else ''}"
 
 
-def describe_fault(error: BaseException, *, changed: bool, alternative: str = "") -> str:
+def describe_fault(error: BaseException, *, changed: bool) -> str:
     """Format a command's undeclared exception, with advice.
 
-    `changed` says whether the command changed the state. `alternative` then ends the advice.
+    `changed` says whether the command changed the state.
     """
     name, text = type(error).__name__, describe(error)
     if "during iteration" in text:
@@ -64,7 +64,7 @@ def describe_fault(error: BaseException, *, changed: bool, alternative: str = ""
     if changed:
         return (
             f"{text}: what was changed before stays so on every node; check first, and raise a declared "
-            f"MachineError{alternative}"
+            "MachineError"
         )
     if was_raised(error):
         return (

@@ -487,6 +487,7 @@ class Applier:
             assert not seal.is_released, f"group {self.group} has released its state"
             self.applied, self.log_time, self.migrations.versions = seal.at, seal.log_time, seal.versions
             self._clock.set(seal.log_time)
+            self._runner.set_level(seal.versions.level)
         self.gate.rewind(self.applied.index)
         self.group = group
         self._runner.seal = None

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from raftlog.core.versions import CHECKS_MIGRATED_VALUES, LEVEL, MIGRATES_ATOMICALLY
+from raftlog.core.versions import CHECKS_MIGRATED_VALUES, COMMANDS_ARE_ATOMIC, LEVEL, MIGRATES_ATOMICALLY
 from raftlog.machine.applying.migration_check import migrate_checked
 from raftlog.machine.code.fingerprint import fingerprint
 from raftlog.machine.command_catalog import Shape, encode_catalog
@@ -22,7 +22,8 @@ from raftlog.machine.protocols import (
 )
 from raftlog.machine.saving.attributes import attributes_of
 from raftlog.machine.saving.stream_format import FailedMigration
-from raftlog.machine.state_kinds import access_to, is_atomic
+from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.state_kinds import access_to, check_whole_state, is_atomic, manage, unwrapped_class
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.first_run import watch_building
 
@@ -61,14 +62,32 @@ class ClassVersions:
             self._factories.insert(0, (predecessor.version, predecessor))
             predecessor = predecessor._predecessor
 
-    def new_machine(self, version: int) -> StateMachine:
-        """Return a state machine in its initial state, of the class that runs at this command version."""
+    def new_machine(self, version: int, level: int = LEVEL) -> StateMachine:
+        """Return a state machine in its initial state, of the class that runs at this command version and level."""
         unused, self._unused = self._unused, None
         position = self._factory_index(version)
         is_newest = position == len(self._factories) - 1
         machine = unused if unused is not None and is_newest else self._create(self._factories[position][1])
+        manage(machine, level)
         _reach_version(machine, version)
         return machine
+
+    def as_restored(self, machine: StateMachine, version: int, level: int) -> StateMachine:
+        """Return what a restart at this feature level would make of a state, if the write barrier is to track it.
+
+        Replicas that have restarted at different times have lost different time zones, types and attributes.
+        """
+        cls = unwrapped_class(type(machine))
+        if getattr(cls, "_raftlog_plan", None) is None or is_atomic(cls) or isinstance(machine, KeepsFiles):
+            return machine
+        try:
+            return _copy_state(
+                machine, self._create(self._factories[self._factory_index(cls.version)][1]), version, level
+            )
+        except MemoryError:
+            raise
+        except USER_ERRORS:  # no snapshot can hold the state, so no replica has restored it
+            return machine
 
     def class_at(self, version: int) -> type[StateMachine]:
         """Return the class that runs at this command version."""
@@ -102,6 +121,8 @@ class ClassVersions:
                             migrate_checked(migrated, old, make)
                         else:
                             migrated._succeed(old)
+                    if level >= COMMANDS_ARE_ATOMIC:
+                        check_whole_state(migrated)
                     if is_atomic(type(migrated)):
                         migrated.capture()  # rejects an attribute that is not set, or not annotated
                 except BaseException:
@@ -113,7 +134,7 @@ class ClassVersions:
             _reach_version(migrated, version)
             # A state that no snapshot can hold would stop compaction, and no later code could take it over.
             if successors and level >= MIGRATES_ATOMICALLY and not isinstance(migrated, KeepsFiles):
-                _copy_state(migrated, self._create(successors[-1]), version)
+                _copy_state(migrated, self._create(successors[-1]), version, level)
 
         if not successors or (level < MIGRATES_ATOMICALLY and not is_atomic(type(machine))):
             migrate_from(machine)
@@ -121,7 +142,7 @@ class ClassVersions:
             machine.migrate_in_transaction(partial(migrate_from, machine))
             _reach_version(migrated, version)
         else:
-            migrate_from(_copy_state(machine, self._create(self._factories[current][1]), version - 1))
+            migrate_from(_copy_state(machine, self._create(self._factories[current][1]), version - 1, level))
         return migrated
 
     def failed_migration(self, machine: StateMachine, version: int) -> FailedMigration | None:
@@ -132,6 +153,7 @@ class ClassVersions:
     def _create(self, make: Callable[[], StateMachine]) -> StateMachine:
         with watch_building(make):
             machine = make()
+        manage(machine)
         if getattr(type(machine), "_saving_bases", ()):
             self.initial_attributes[type(machine)] = attributes_of(machine)
         if self.folder is not None and isinstance(machine, KeepsFiles):
@@ -148,9 +170,10 @@ class ClassVersions:
         return eligible[-1] if eligible else 0
 
 
-def _copy_state(source: StateMachine, target: StateMachine, version: int) -> StateMachine:
+def _copy_state(source: StateMachine, target: StateMachine, version: int, level: int) -> StateMachine:
     """Restore a snapshot of `source` into the new instance `target` of the same class, and return `target`."""
     version = min(version, type(source).version)
+    manage(target, level)
     _reach_version(target, version)
     if isinstance(source, SharesFiles) and isinstance(target, SharesFiles):
         target.restore_shared(source.write_shared(source.capture()), version)
@@ -160,6 +183,7 @@ def _copy_state(source: StateMachine, target: StateMachine, version: int) -> Sta
 
 
 def _reach_feature_level(machine: StateMachine, level: int) -> None:
+    manage(machine, level)
     if isinstance(machine, FollowsFeatureLevel):
         machine.reach_feature_level(level)
 

@@ -11,7 +11,13 @@ from typing import Any, TypeVar
 
 from raftlog.core.entry import OWN_NODE, Command
 from raftlog.core.ids import GroupId, Index, Micros
-from raftlog.core.versions import JUDGES_FINAL_STATE, KNOWS_CALLERS, REMEMBERS_ROLLBACKS, SPLITS_SHARDS
+from raftlog.core.versions import (
+    COMMANDS_ARE_ATOMIC,
+    JUDGES_FINAL_STATE,
+    KNOWS_CALLERS,
+    REMEMBERS_ROLLBACKS,
+    SPLITS_SHARDS,
+)
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.default_dicts import DefaultDicts
 from raftlog.machine.applying.faults import (
@@ -42,7 +48,7 @@ from raftlog.machine.protocols import (
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.rollback import ROLLED_BACK, is_rolled_back
 from raftlog.machine.seal import SEAL, SEALED, Seal, SealChange, decode_seal_change
-from raftlog.machine.state_kinds import unwrapped_class
+from raftlog.machine.state_kinds import manage, run_hook, unwrapped_class
 from raftlog.machine.state_machine import (
     MACHINE,
     MALFORMED_VERSION,
@@ -165,7 +171,6 @@ class CommandRunner:
     def replace_machine(self, machine: StateMachine, level: int) -> None:
         """Switch to another instance of the user's state machine, keeping the built-in tables."""
         self.machine = machine
-        self.default_dicts = DefaultDicts.of(machine)
         self.shared = machine if isinstance(machine, SharesFiles) else None
         self.checkpoints = machine if isinstance(machine, HasCheckpoints) else None
         self._binder = machine if isinstance(machine, BindsToSessions) else None
@@ -185,7 +190,9 @@ class CommandRunner:
     def set_level(self, level: int) -> None:
         """Run the following commands at this feature level."""
         self.context.level = level
-        self.mistyped = self._mistyped if level >= JUDGES_FINAL_STATE else None
+        self.mistyped = self._mistyped if JUDGES_FINAL_STATE <= level < COMMANDS_ARE_ATOMIC else None
+        manage(self.machine, level)
+        self.default_dicts = DefaultDicts.of(self.machine) if level < COMMANDS_ARE_ATOMIC else None
         if isinstance(self.machine, FollowsFeatureLevel):
             self.machine.reach_feature_level(level)
 
@@ -322,7 +329,7 @@ class CommandRunner:
         self.context.undo = None
         for base in type(self.machine).__mro__:
             if (keep_ids := vars(base).get("keep_original_ids")) is not None:
-                keep_ids(self.machine, undo, self.context)
+                run_hook(self.machine, self.context, keep_ids, self.machine, undo, self.context)
         undo.end_command()
 
     def _call(self, method: Callable[..., R], *args: object) -> R:
@@ -330,6 +337,22 @@ class CommandRunner:
             call: Callable[..., R] = method if self.isolated is None else partial(self.isolated, method)
             return self.mistyped.run(self.machine, call, *args)
         return method(*args) if self.isolated is None else self.isolated(method, *args)
+
+    def _call_hook(self, hook: Callable[..., R], *args: object) -> R:
+        if self.context.level < COMMANDS_ARE_ATOMIC:
+            return self._call(hook, *args)
+        discard_effects = self.context._savepoint()
+        try:
+            return run_hook(self.machine, self.context, self._call, hook, *args)
+        except BaseException:
+            discard_effects()  # also in a class that answers for its state itself
+            raise
+
+    def _discard_effects(self, ordinal: int) -> None:
+        """Drop the events and timer changes of a command that has raised, whatever its class does about its state."""
+        if self.context.level >= COMMANDS_ARE_ATOMIC:
+            self.context.ordinal = ordinal
+            self.context.begin_again()
 
     def _apply_timer_changes(self) -> None:
         """Apply the pending timer changes to the timer table, except those that a declared error drops."""
@@ -362,6 +385,7 @@ class CommandRunner:
             if stops_applying(error, self.context.level):
                 raise
             self.may_have_diverged |= may_be_local(error)
+            self._discard_effects(ordinal)
             self._report_timer(timer, error)
             return FAULT
         finally:
@@ -400,8 +424,10 @@ class CommandRunner:
         context = self.context
         try:
             binder = self._binder
-            released = binder is not None and self._call(binder.release_session_bindings, session, context)
-            if self._call(self.machine.session_ended, session, context) is False and not released:
+            released = binder is not None and self._call_hook(
+                binder.release_session_bindings, session, context
+            )
+            if self._call_hook(self.machine.session_ended, session, context) is False and not released:
                 self.sessions.forget_lost(session)
         except BaseException as error:
             if stops_applying(error, self.context.level):
@@ -428,7 +454,7 @@ class CommandRunner:
         context, method = self.context, f"{self.machine.name}.{name}"
         context.ordinal = context.session = 0
         try:
-            self._call(getattr(self.machine, name), *args, context)
+            self._call_hook(getattr(self.machine, name), *args, context)
         except BaseException as error:
             if stops_applying(error, context.level):
                 self.stopped = ApplyStopped(context.index, 0, method, error)
@@ -442,6 +468,8 @@ class CommandRunner:
         if stops_applying(error, self.context.level):
             raise self.stop(command, ordinal, error) from error
         self.may_have_diverged |= may_be_local(error)
+        if command.machine == MACHINE:
+            self._discard_effects(ordinal)
         rolled_back = command.machine == MACHINE and is_rolled_back(
             unwrapped_class(type(self.machine)), error
         )

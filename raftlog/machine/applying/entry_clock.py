@@ -5,6 +5,7 @@ from raftlog.core.ids import EntryId, Micros
 from raftlog.core.versions import DROPS_EXPIRED_DATA, KEEPS_TIME
 from raftlog.machine.applying.command_runner import CommandRunner
 from raftlog.machine.protocols import KeepsTimes
+from raftlog.machine.state_kinds import run_hook
 
 
 class EntryClock:
@@ -38,7 +39,7 @@ class EntryClock:
         """Exclude a span of log time from all durations."""
         runner = self._runner
         if isinstance(runner.machine, KeepsTimes):
-            runner.machine.shift_times(gap)
+            run_hook(runner.machine, runner.context, runner.machine.shift_times, gap)
         if level >= KEEPS_TIME:
             self.offset += gap
             runner.tables.timers.left_out = self.offset

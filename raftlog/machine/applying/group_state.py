@@ -35,7 +35,7 @@ from raftlog.machine.saving.stream_format import (
     write_stream,
 )
 from raftlog.machine.seal import Seal
-from raftlog.machine.state_kinds import access_to
+from raftlog.machine.state_kinds import access_to, prepare_calls
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.util.text import describe_error
@@ -79,7 +79,7 @@ def initial_state(
 ) -> RestoredState:
     """Return the state before the first entry."""
     return RestoredState(
-        machine=class_versions.new_machine(versions.command_version),
+        machine=class_versions.new_machine(versions.command_version, versions.level),
         tables=Tables(limits),
         at=NOTHING,
         log_time=0,
@@ -152,7 +152,8 @@ def rebuild(
         raise SnapshotRefused(f"the snapshot holds {stored_names}; this node runs {sessions.name}, {name}")
     # Restore into the class that wrote the snapshot. A migration happens at its own entry in the log, never here.
     class_version = head.machines[1][1]
-    machine = class_versions.new_machine(class_version)
+    versions = head.versions or Versions(command_version=class_version)
+    machine = class_versions.new_machine(class_version, versions.level)
     if type(machine).version < class_version <= class_versions.version:
         raise SnapshotRefused(
             f"the snapshot holds version {class_version} of {name}, and the class has no predecessor of that version"
@@ -191,7 +192,6 @@ def rebuild(
     # The checksum comes last, so nothing above may be used before this check passes.
     with access_to(machine).releasing_on_error():
         reader.end()
-    versions = head.versions or Versions(command_version=class_version)
     missing: tuple[str, ...] = ()
     # For the sake of older releases, part of a composed state may be stored in the head. A snapshot written by such
     # a release lacks that part altogether.
@@ -200,6 +200,7 @@ def rebuild(
             _restore_machine(machine, class_version, iter((head.extension,)), machine.restore)
         elif not composed and versions.level < COMPOSES_STATE:
             missing = state.extension_names
+    prepare_calls(machine)
     origin = _origin_after(head.origin, class_versions.code, head.at.index)
     failed = head.failed_migration or class_versions.failed_migration(machine, versions.command_version)
     return RestoredState(

@@ -7,7 +7,7 @@ import msgspec
 
 from raftlog.core.entry import Entry
 from raftlog.core.ids import Index
-from raftlog.core.versions import COMPARES_MIGRATIONS, KEEPS_EFFECTS, Versions
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, COMPARES_MIGRATIONS, KEEPS_EFFECTS, Versions
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.command_runner import CommandRunner
 from raftlog.machine.applying.entry_clock import EntryClock
@@ -44,10 +44,25 @@ class Migrations:
         if (seal := self._runner.seal) is not None and not seal.is_released:
             self._runner.seal = msgspec.structs.replace(seal, command_version=versions.command_version)
             versions = Versions(versions.level, self.versions.command_version)
+        if self.versions.level < COMMANDS_ARE_ATOMIC <= versions.level:
+            self._start_from_restored_state(index)
         previous, self.versions = self.versions, versions
         self._runner.set_level(versions.level)
         if versions.command_version != previous.command_version:
             self.migrate(index)
+
+    def _start_from_restored_state(self, index: Index) -> None:
+        """Give all replicas the state that a restart would give them. From now on, each commit keeps that so."""
+        runner, versions = self._runner, self.versions
+        try:
+            machine = self._class_versions.as_restored(
+                runner.machine, versions.command_version, versions.level
+            )
+        except (MemoryError, LocalFailure, CallInterrupted) as error:
+            runner.stopped = ApplyStopped(index, 0, f"{self._class_versions.name}.restore", error)
+            raise runner.stopped from error
+        if machine is not runner.machine:
+            runner.replace_machine(machine, versions.level)
 
     def migrate(self, index: Index) -> None:
         """Migrate to the class of the versions in force, after the entry at `index`. Raises ApplyStopped."""

@@ -29,6 +29,7 @@ from raftlog.machine.applying.mistyped_fields import MistypedFields, Update
 from raftlog.machine.applying.state_classes import MISSING, ClassFields, state_classes
 from raftlog.machine.code.fingerprint import always_imported
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.tracking import objects
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.models import is_model
 from raftlog.machine.values.nodes import OBJECT_TYPES, has_node
@@ -48,7 +49,9 @@ _LIBRARIES: Final = ("raftlog.", "pydantic.", "copy.")
 
 class _Running(threading.local):
     updates: "PartialUpdates | None" = None
-    mistyped: MistypedFields
+    mistyped = MistypedFields()
+    has_commit = False
+    """Whether a commit judges the values that cannot be converted at once."""
 
 
 _running = _Running()
@@ -104,17 +107,23 @@ class PartialUpdates:
         A statement such as `self.id = id` in `__init__` is no call: it may store a value that the next line converts.
         Other modules may have imported a replace function before it was wrapped, on some replicas only.
         """
+        while caller.f_globals.get("__name__") == objects.__name__ and caller.f_back is not None:
+            caller = caller.f_back  # the write barrier
         is_statement = caller.f_code.co_code[caller.f_lasti] == _STORE_ATTR
         return not is_statement and caller.f_globals.get("__name__") in self._modules
 
-    def run(self, work: Callable[[], R], mistyped: MistypedFields) -> R:
-        """Run commands on this thread, and check their updates."""
-        previous = _running.updates, getattr(_running, "mistyped", mistyped)
-        _running.updates, _running.mistyped = self, mistyped
+    def run(self, work: Callable[[], R], mistyped: MistypedFields | None) -> R:
+        """Run commands on this thread, and convert their updates. Only old feature levels need `mistyped`."""
+        previous = _running.updates, _running.mistyped, _running.has_commit
+        _running.updates, _running.mistyped, _running.has_commit = (
+            self,
+            mistyped or _Running.mistyped,
+            not mistyped,
+        )
         try:
             return work()
         finally:
-            _running.updates, _running.mistyped = previous
+            _running.updates, _running.mistyped, _running.has_commit = previous
 
     def postpone(
         self,
@@ -129,6 +138,8 @@ class PartialUpdates:
 
         `before` has the attributes of `original` that the update has replaced.
         """
+        if _running.has_commit:
+            return True
         mistyped = _running.mistyped
         cls: type = type(value)
         if mistyped.running is None or (line := self._line_of_update()) is None:
@@ -275,7 +286,9 @@ def _wrap_setattr(cls: Any) -> None:
             if isinstance(error, TypeError):
                 if updates.postpone(fields, self, name, self, {name: previous}, () if was_set else (name,)):
                     return
-            elif _running.mistyped.running is None:  # earlier levels keep a value that a hook has rejected
+            elif (
+                _running.mistyped.running is None and not _running.has_commit
+            ):  # earlier levels keep a value that a hook has rejected
                 raise
             if previous is MISSING:
                 object.__delattr__(self, name)

@@ -12,7 +12,9 @@ from raftlog.machine.applying.default_dicts import remove_added_keys
 from raftlog.machine.applying.faults import FaultReport, QueryCancelled
 from raftlog.machine.applying.isolation import Isolation
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.state_kinds import unwrapped_machine
 from raftlog.machine.state_machine import AnswerBeside, AnswerLater
+from raftlog.machine.tracking.state import tracked_state
 
 R = TypeVar("R")
 _BAD_COMMAND = Kind.BAD_COMMAND
@@ -45,6 +47,7 @@ class QueryRunner:
     def abandon(self) -> str:
         """Stop reporting the running query, whose thread is abandoned, and return the name of its method."""
         body, self.running = self.running, None
+        self._end_query()
         return self._runner.machine.name if body is None else self._runner.machine.method_of(body)
 
     def _run_query(self, machine: int, body: bytes) -> Result:
@@ -71,12 +74,19 @@ class QueryRunner:
         except AnswerLater:
             raise
         except BaseException as error:  # noqa: BLE001 - a failing query must not take the node down
+            if self.running is body:
+                self._end_query()
             return self._report_query_fault(target.method_of(body), error)
         finally:
             if self.running is body:  # otherwise this query was abandoned, and another may be running
                 self.running = None
                 if sizes:
                     remove_added_keys(sizes)
+
+    def _end_query(self) -> None:
+        """Undo the changes of a query that could not do so itself."""
+        if (state := tracked_state(machine := unwrapped_machine(self._runner.machine))) is not None:
+            state.end_query(machine)
 
     def _run_background_query(self, work: Callable[[], Result], method: str) -> Result:
         try:

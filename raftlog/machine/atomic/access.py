@@ -16,6 +16,7 @@ from raftlog.machine.atomic.table_stream import share_files
 from raftlog.machine.atomic.transaction import Mode
 from raftlog.machine.leader_view import WatchesLeader
 from raftlog.machine.protocols import ReadsLogClock
+from raftlog.machine.saving.attributes import as_plain_container
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.shard_key import shard_of_key
 from raftlog.machine.state_kinds import (
@@ -26,6 +27,7 @@ from raftlog.machine.state_kinds import (
     unwrapped_machine,
 )
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.tracking.value_tree import estimate_size
 
 _MAX_KEYS: Final = 100
 _ROWS_AT_EACH_END: Final = 100
@@ -45,7 +47,7 @@ class AtomicAccess(StateAccess):
         self._store: Store = getattr(self._inner, STORE)
 
     def read(self, work: Callable[[], T]) -> T:
-        return self._store.run(self._inner, Mode.QUERY, work)
+        return super().read(partial(self._store.run, self._inner, Mode.QUERY, work))
 
     def track_reads(self) -> ReadTracker:
         # Such a class can read more than its store.
@@ -68,6 +70,7 @@ class AtomicAccess(StateAccess):
         self._store.store_standing()
         for name, data in sorted(self._store.attributes.items()):
             yield self._store.decode_attribute(name, data)
+        yield from (value for _, value in sorted(self._live().items()))
         for table in self._store.tables.values():
             rows = islice(table.rows.scan(FIRST, END), 0, None, table.rows.count // count + 1)
             yield {table.type.keys.unpack(key): table.type.values.decode(data) for key, data in rows}
@@ -75,10 +78,19 @@ class AtomicAccess(StateAccess):
     def fingerprint(self, name: str) -> str:
         self._store.store_standing()
         table = self._store.tables.get(name)
+        if name in self._live():
+            return super().fingerprint(name)
         return str(hash(self._store.attributes.get(name)) if table is None else table.rows.totals)
 
+    def _live(self) -> dict[str, Any]:
+        """Return the attributes that are objects between calls, except for the tables."""
+        members = vars(self._inner)
+        return {name: members[name] for name in self._inner._state.codecs if name in members}
+
     def live_values(self, names: Iterable[str]) -> dict[str, Any]:
-        return {name: getattr(self._inner, name) for name in names if name in self._store.tables}
+        return {
+            name: getattr(self._inner, name) for name in names if name in (*self._store.tables, *self._live())
+        }
 
     def decoders(self, names: Iterable[str]) -> dict[str, Callable[[], Any]]:
         decode, stored = self._store.decode_attribute, self._store.attributes
@@ -99,8 +111,10 @@ class AtomicAccess(StateAccess):
             if name in self._store.tables:
                 for row in value.values():
                     self._store.tables[name].type.values.to_store(row, is_strict=True)
-            else:
+            elif self._store.has_attributes:
                 self._store.encode_attribute(name, value, True)
+            else:
+                self._inner._state.codecs[name].to_store(as_plain_container(value), is_strict=True)
 
     @property
     def failure(self) -> str:
@@ -118,12 +132,19 @@ class AtomicAccess(StateAccess):
         return {name: len(data) for name, data in self._store.attributes.copy().items()}
 
     def digested_size(self, estimate: int) -> int:
-        return sum(self.encoded_sizes().values())  # each table has a running digest
+        return self._attribute_bytes(estimate)  # each table has a running digest
+
+    def _attribute_bytes(self, estimate: int) -> int:
+        if self._store.has_attributes:
+            return sum(self.encoded_sizes().values())
+        return (
+            min(estimate, sum(map(estimate_size, self._live().values()))) if self._store.tables else estimate
+        )
 
     def resident_size(self, estimate: int) -> int:
         if not self._store.tables:
             return estimate
-        return min(estimate, _TABLE_BYTES + sum(self.encoded_sizes().values()))
+        return min(estimate, _TABLE_BYTES + self._attribute_bytes(estimate))
 
     def keep_rows(self, names: Collection[str], owns: Callable[[Any], bool]) -> None:
         for name in filter(self._store.tables.__contains__, names):

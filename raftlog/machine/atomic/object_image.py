@@ -14,6 +14,7 @@ import msgspec
 
 from raftlog.machine.atomic.references import kind_of
 from raftlog.machine.atomic.unstored import MISSING, read_slot, slots_of
+from raftlog.machine.tracking.containers import Tracked
 from raftlog.machine.values.object_fields import field_names
 from raftlog.machine.values.type_tree import is_table
 
@@ -74,8 +75,8 @@ class _Form(NamedTuple):
 
 @cache
 def _form_of(cls: type) -> _Form | None:
-    """Return the form of a class, or None if its objects are immutable or can be no part of a state."""
-    if (kind := kind_of(cls)) == "leaf" or is_table(cls):
+    """Return the form of a class, or None if its objects are immutable, log their writes, or can be in no state."""
+    if (kind := kind_of(cls)) == "leaf" or is_table(cls) or issubclass(cls, Tracked):
         return None
     if kind == "frozen":
         return _Form(lambda value: [*value], _never_changes) if issubclass(cls, tuple) else None

@@ -51,7 +51,7 @@ class TableReadTracker(ReadTracker):
         if self._is_closed:
             return query()
         store, record = self._store, _Record(reader)
-        attributes: dict[str, bytes | None] = {}
+        attributes: dict[str, object] = {}
         reads = {name: Reads() for name in store.tables}
         try:
             store.read_attributes = attributes
@@ -82,7 +82,7 @@ class TableReadTracker(ReadTracker):
     def pop_outdated(self) -> list[Hashable]:
         self._index_new()
         outdated: dict[Hashable, None] = {}
-        attributes = self._store.attributes.copy()  # of one state, although a command may be running
+        attributes = dict(self._store.attribute_versions())  # of one state, although a command may be running
         for (is_count, name), (seen, readers) in self._values.items():
             if (self._store.tables[name].rows.key_version if is_count else attributes.get(name)) != seen:
                 outdated |= readers

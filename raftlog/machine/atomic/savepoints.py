@@ -23,6 +23,7 @@ from raftlog.machine.atomic.references import find_unreachable
 from raftlog.machine.atomic.store import STORE, Store
 from raftlog.machine.atomic.sweeping import RowState, SweepingTransaction
 from raftlog.machine.atomic.transaction import Mode, Row, Slot
+from raftlog.machine.saving.attributes import is_cached
 from raftlog.machine.state_machine import Context
 
 MIN_EXPOSED = 16
@@ -53,7 +54,13 @@ class Savepoint:
         assert isinstance(transaction, SweepingTransaction), "the level selects the transaction"
         savepoints = transaction.savepoints = transaction.savepoints or Savepoints(transaction)
         assert isinstance(savepoints, Savepoints), "there is no other undo log"
-        self._entered.append((savepoints, savepoints.begin(vars(self._machine).values())))
+        # Live attributes log their own writes.
+        members = (
+            value
+            for name, value in vars(self._machine).items()
+            if store.has_attributes or is_cached(self._machine, name)
+        )
+        self._entered.append((savepoints, savepoints.begin(members)))
         savepoints.on_rollback(self._context._savepoint())
         savepoints.on_rollback(partial(_restore_members, vars(self._machine), vars(self._machine).copy()))
 

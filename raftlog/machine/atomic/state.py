@@ -27,6 +27,7 @@ from raftlog.machine.saving.attributes import MIGRATION_ADVICE, ClassState
 from raftlog.machine.saving.plain_data import Encoded
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import MachineRefused
+from raftlog.machine.tracking.state import untracked
 from raftlog.machine.values.codec import Mismatch
 from raftlog.machine.values.type_tree import UnsupportedType, is_table
 
@@ -52,17 +53,22 @@ class AtomicState(ClassState):
         self.table_names = tuple(self.tables)
         self.live_names = self.with_sets = ()
         self.codecs = {name: self._codec_of(name) for name in self.names if name not in self.tables}
+        self._encoders, self._without_zones = {name: codec.encode for name, codec in self.codecs.items()}, {}
 
     def _codec_of(self, name: str) -> ValueCodec:
         return ValueCodec(f"{self._owner}.{name}", self.saved_types[name], takes_none=True)
 
     def view(self, machine: object, *, has_more: bool = False) -> dict[str, Any]:
-        """Return the stored attributes, and a `RowsView` of each table, without encoding or reading anything."""
+        """Return a view of the attributes, and a `RowsView` of each table, without reading any row."""
         store: Store = getattr(machine, STORE)
         store.store_standing()
         self._check_attributes(machine, has_more=has_more, stored=(*store.attributes, *store.tables))
+        if store.has_attributes:
+            attributes = {name: Encoded(store.attributes[name]) for name in self.codecs}
+        else:
+            attributes = self._view_of({name: vars(machine)[name] for name in self.codecs})
         return {
-            name: store.tables[name].rows.view() if name in self.tables else Encoded(store.attributes[name])
+            name: store.tables[name].rows.view() if name in self.tables else attributes[name]
             for name in self.names
         }
 
@@ -95,10 +101,13 @@ class AtomicState(ClassState):
         """Set a new instance's state from a snapshot, which may have a dict in place of a table, or the reverse."""
         store: Store = getattr(machine, STORE)
         store.store_standing()
-        saved, name = read_saved(chunks), ""
+        saved, name, values = read_saved(chunks), "", {}
 
         def restore_attribute(data: bytes) -> None:
-            store.attributes[name] = store.encode_attribute(name, store.decode_attribute(name, data))
+            if store.has_attributes:
+                store.attributes[name] = store.encode_attribute(name, store.decode_attribute(name, data))
+            else:
+                values[name] = self.codecs[name].decode(data)
 
         try:
             for name, data in saved.attributes.items():
@@ -116,6 +125,8 @@ class AtomicState(ClassState):
                     self._restore_table(store, head, batches)
         except (msgspec.ValidationError, TypeError) as error:
             raise msgspec.ValidationError(f"{Mismatch.at(name, error)}{MIGRATION_ADVICE}") from None
+        if values:
+            self.assign_restored(machine, values)
 
     def _restore_table(self, store: Store, head: TableHead, saved: SavedRows) -> None:
         table = store.tables[head.name]
@@ -146,7 +157,8 @@ class AtomicState(ClassState):
                 store.transaction.predecessor = source.transaction
             work(*args)
 
-        store.run(machine, Mode.BULK, run)
+        with untracked(machine):
+            store.run(machine, Mode.BULK, run)
 
     def copy_from(self, machine: object, before: ClassState, old: object) -> None:
         store: Store = getattr(machine, STORE)
@@ -165,10 +177,12 @@ class AtomicState(ClassState):
     def encode_attribute(self, machine: object, name: str) -> bytes:
         store: Store = getattr(machine, STORE)
         store.store_standing()
+        if name in self.tables:
+            return _encode(store.tables[name].rows.totals)
         return (
-            _encode(store.tables[name].rows.totals)
-            if name in self.tables
-            else store.attributes.get(name, b"")
+            store.attributes.get(name, b"")
+            if store.has_attributes
+            else super().encode_attribute(machine, name)
         )
 
     def check_saves(self, machine: object) -> None:
@@ -177,7 +191,7 @@ class AtomicState(ClassState):
         self._check_attributes(machine, has_more=False, stored=(*store.attributes, *store.tables))
 
     def difference(self, original: object, restored: object) -> str | None:
-        return None  # the state is nothing but its bytes
+        return None  # rows are nothing but their bytes, and each commit has checked the attributes
 
     def first_difference(
         self, ours: Sequence[bytes], theirs: Sequence[bytes]

@@ -1,4 +1,4 @@
-"""`Store`: the encoded state of one instance of an atomic class, and the transaction that is running on it."""
+"""`Store`: the tables of one instance, and the transaction that is running on them."""
 
 import copy
 import sys
@@ -7,7 +7,7 @@ from pathlib import Path
 from types import FrameType, SimpleNamespace
 from typing import Any, Final, NoReturn, TypeVar, cast
 
-from raftlog.core.versions import LEVEL, STORES_WHOLE_ROWS
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL, STORES_WHOLE_ROWS
 from raftlog.machine.atomic.key_codec import KeyCodec
 from raftlog.machine.atomic.level10 import Level10Transaction
 from raftlog.machine.atomic.record_file import TableFiles
@@ -18,6 +18,8 @@ from raftlog.machine.atomic.value_codec import ValueCodec
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.attributes import as_plain_container, fill_container, is_cached
 from raftlog.machine.serialization import MachineRefused
+from raftlog.machine.tracking.state import tracked_state
+from raftlog.machine.tracking.undo_log import running
 from raftlog.machine.values.object_fields import SCALAR_TYPES
 from raftlog.machine.values.ordered_sets import order_attributes
 
@@ -28,7 +30,7 @@ STORE: Final = "_raftlog_store"
 
 
 class Store:
-    """Tables and attributes as bytes.
+    """Tables as bytes. Below the feature level `COMMANDS_ARE_ATOMIC`, also the attributes of an atomic class.
 
     Code outside any call, such as `__init__` or a unit test, uses a standing transaction, which is stored before the
     next call or capture. Other threads may read only `attributes`, the totals of the tables and `files.failure`.
@@ -39,7 +41,11 @@ class Store:
     def __init__(self, codecs: Mapping[str, ValueCodec], tables: Mapping[str, TableType]) -> None:
         self.files = TableFiles()
         self.tables = {name: StoredTable(kind, Rows(self.files)) for name, kind in tables.items()}
+        self.has_attributes = False
+        """Whether the attributes are bytes in this store, as below `COMMANDS_ARE_ATOMIC`, and not live objects."""
         self.attributes: dict[str, bytes] = {}
+        self.versions: dict[str, int] = {}
+        """The `TrackedState.versions` of the live attributes."""
         self.level = LEVEL
         self.limit = 0
         """The `Context.table_limit` for the next `run`. Hooks and migrations have none."""
@@ -53,16 +59,30 @@ class Store:
         """The rule by which a table's rows were last selected, and the totals that it has left."""
         self.restores_own_rows = False
         """Whether the next restore gets a snapshot that this very code has written."""
-        self.read_attributes: dict[str, bytes | None] | None = None
+        self.read_attributes: dict[str, object] | None = None
         """While a watched query runs, the attributes that it has read."""
         self._codecs = codecs
         self._containers: dict[str, Any] = {}
         """An empty copy of each special container that `__init__` has assigned, such as a `defaultdict`."""
 
-    def set_level(self, level: int) -> None:
-        """Run the following calls at this feature level."""
-        self.level = level
+    def set_level(self, machine: object, level: int) -> None:
+        """Run the following calls at this feature level, and move the attributes to where that level keeps them."""
+        self.level, members = level, vars(machine)
         self._kind = SweepingTransaction if level >= STORES_WHOLE_ROWS else Level10Transaction
+        if level < COMMANDS_ARE_ATOMIC and not self.has_attributes:
+            self.has_attributes = True
+            for name in filter(members.__contains__, self._codecs):
+                self.set_attribute(name, members.pop(name))
+        elif level >= COMMANDS_ARE_ATOMIC and self.has_attributes:
+            self.store_standing()
+            members.update(
+                {name: self.decode_attribute(name, data) for name, data in self.attributes.items()}
+            )
+            self.has_attributes, self.attributes = False, {}
+
+    def attribute_versions(self) -> Mapping[str, object]:
+        """Return a value for each attribute that differs once the attribute has changed."""
+        return self.attributes if self.has_attributes else self.versions
 
     def use_folder(self, folder: Path) -> None:
         """Keep the records in `folder` instead of in memory, also those that `__init__` has written."""
@@ -92,13 +112,20 @@ class Store:
         if self._standing or type(self._standing) is not self._kind:
             self.store_standing()
         attributes = vars(machine)
-        known = len(attributes)
+        # The write barrier answers for live attributes.
+        known = len(attributes) if self.has_attributes else sys.maxsize
         self.transaction = transaction = (SweepingTransaction if mode is _QUERY else self._kind)(mode)
         try:
             result = work(*args)
             if transaction.mode is Mode.COMMAND or transaction.mode is Mode.BULK:
                 if len(attributes) > known:
                     _reject_new_attributes(machine, known)
+                if (
+                    mode is Mode.COMMAND
+                    and running.state is not None
+                    and running.state is tracked_state(machine)
+                ):
+                    running.state.prepare(machine)  # stored rows cannot be rolled back
                 self._store(transaction, limit)
             return result
         finally:
@@ -114,6 +141,7 @@ class Store:
     def detached_copy(self) -> "Store":
         """Return a store with the last command's attributes, and only the sizes of the tables. For any thread."""
         detached = Store(self._codecs, {})
+        detached.has_attributes = self.has_attributes
         initial = self._standing.attributes.copy()  # a new instance has stored nothing yet
         detached.attributes, detached._containers = self.attributes.copy(), self._containers.copy()
         for name in initial.keys() - detached.attributes.keys():

@@ -229,7 +229,7 @@ def _is_default(item: object, default: object) -> bool:
 
 @cache
 def _is_derived(cls: type, name: str) -> bool:
-    return name in _assigned_by_hooks(cls) or is_cache(cls, name)
+    return name in assigned_by_hooks(cls) or is_cache(cls, name)
 
 
 @cache
@@ -237,7 +237,7 @@ def _fields_of(cls: type) -> frozenset[str]:
     return frozenset(field_names(cls))
 
 
-def _assigned_by_hooks(cls: type) -> frozenset[str]:
+def assigned_by_hooks(cls: type) -> frozenset[str]:
     """Return the attributes that a class's post-init hooks, or the methods that they name, assign on any branch."""
     assigned, methods = set[str](), ["__post_init__", "__attrs_post_init__"]
     for method in methods:

@@ -2,8 +2,8 @@
 
 import dataclasses
 import inspect
-from collections.abc import Callable, Collection, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import cached_property, wraps
 from pathlib import Path
 from typing import Any, Final
@@ -25,6 +25,8 @@ from raftlog.machine.saving.attributes import StoredAttribute
 from raftlog.machine.saving.strategy import SNAPSHOT_METHODS
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import Context
+from raftlog.machine.tracking.state import idle_state, tracked_state
+from raftlog.machine.tracking.value_tree import copy_tree
 
 _HOOKS: Final = (*inheritance.HOOKS, "release_session_bindings", "adopt_shard_numbers")
 _REBUILD_RETRY: Final = 200_000
@@ -44,8 +46,8 @@ def make_atomic(
     """Change a subclass of `root`, which is `Machine`, and return its serializer. Raises MachineRefused."""
     if saving := inheritance.saving_classes(cls, root, SNAPSHOT_METHODS):
         raise MachineRefused(
-            f"{cls.__name__} can have neither a Table nor atomic=True, because {saving[0].__name__} saves its own "
-            "state, which could not be rolled back: keep all state in annotated attributes of a plain Machine"
+            f"{cls.__name__} cannot have a Table, because {saving[0].__name__} saves its own state: keep all state in "
+            "annotated attributes of a plain Machine"
         )
     state = AtomicState(cls.__name__, hints)
     for name, table in state.tables.items():
@@ -68,8 +70,6 @@ def make_atomic(
             _wrap(cls, name, lambda hook: _as_call(hook, Mode.COMMAND))
     cls.migrate_in_transaction, cls.__reduce__ = _migrate_in_transaction, _reduce
     cls._detached_copy, cls._raftlog_savepoint = _detached_copy, _savepoint
-    if not hasattr(cls, "reach_feature_level"):
-        cls.reach_feature_level = _reach_feature_level
     if state.tables:
         cls.use_scratch_folder, cls.remove_scratch_files = _use_scratch_folder, _remove_scratch_files
     return state
@@ -85,7 +85,7 @@ def _create_store(machine: Any) -> Store:
     vars(machine).update({name: Table._of(store, name) for name in state.tables})
     for name in state.codecs:
         if (default := getattr(type(machine), name, ABSENT)) is not ABSENT:
-            store.set_attribute(name, default)
+            vars(machine).setdefault(name, default)
     return store
 
 
@@ -95,14 +95,25 @@ class _Attribute(StoredAttribute):
         self._default = default
 
     def __get__(self, machine: Any, owner: type) -> Any:
-        if machine is not None:
-            return machine._raftlog_store.get_attribute(self._name)
-        if self._default is ABSENT:
-            raise AttributeError(f"{owner.__name__}.{self._name} has no default")
-        return self._default
+        name = self._name
+        if machine is None:
+            if self._default is ABSENT:
+                raise AttributeError(f"{owner.__name__}.{name} has no default")
+            return self._default
+        if (store := machine._raftlog_store).has_attributes:
+            return store.get_attribute(name)
+        if store.read_attributes is not None:
+            store.read_attributes[name] = store.versions.get(name)
+        try:
+            return machine.__dict__[name]
+        except KeyError:
+            raise AttributeError(f"{owner.__name__}.{name} is not set yet: set it in __init__") from None
 
     def __set__(self, machine: Any, value: object) -> None:
-        machine._raftlog_store.set_attribute(self._name, value)
+        if (store := machine._raftlog_store).has_attributes:
+            store.set_attribute(self._name, value)
+        else:
+            machine.__dict__[self._name] = value
 
 
 class _TableAttribute(_Attribute):
@@ -136,10 +147,10 @@ def _add_descriptors_later(cls: Any, state: AtomicState) -> None:
 
 
 def _wrap(cls: type, name: str, wrap: Callable[[Any], Any]) -> None:
-    function = getattr(cls, name)
-    if inheritance.as_written(function) is function:
+    if not hasattr(getattr(cls, name), "_uses_store"):
+        function = inheritance.as_written(getattr(cls, name))
         wrapper: Any = wraps(function)(wrap(function))
-        wrapper._as_written = function
+        wrapper._as_written, wrapper._uses_store = function, True
         setattr(cls, name, wrapper)
 
 
@@ -154,13 +165,13 @@ def _as_apply(apply: Callable[..., Result]) -> Callable[..., Result]:
         return result
 
     def atomic_apply(self: Any, command: bytes, context: Context) -> Result:
+        if (state := idle_state(self, context.level)) is not None:
+            return state.apply(self, atomic_apply, command, context)
         store: Store = self._raftlog_store
         outer, context._atomic_machine = context._atomic_machine, self
         try:
             if store.transaction.mode is _COMMAND:  # a subclass has overridden `apply`
                 return apply(self, command, context)
-            if store.level != context.level:
-                store.set_level(context.level)
             store.limit = context.table_limit
             return store.run(self, _COMMAND, attempt, self, command, context)
         except TableLimitExceeded as error:
@@ -173,11 +184,14 @@ def _as_apply(apply: Callable[..., Result]) -> Callable[..., Result]:
         finally:
             context._atomic_machine = outer
 
+    atomic_apply._begins_transaction = atomic_apply  # type: ignore[attr-defined]
     return atomic_apply
 
 
 def _as_query(query: Callable[..., Result]) -> Callable[..., Result]:
     def atomic_query(self: Any, body: bytes) -> Result:
+        if (state := idle_state(self)) is not None:
+            return state.run_query(self, atomic_query, self, body)
         store: Store = self._raftlog_store
         try:
             result = (
@@ -189,6 +203,7 @@ def _as_query(query: Callable[..., Result]) -> Callable[..., Result]:
                 Kind.FAILED, f"{failure}: try again, or ask another node", retry_after=_REBUILD_RETRY
             )
 
+    atomic_query._begins_transaction = atomic_query  # type: ignore[attr-defined]
     return atomic_query
 
 
@@ -230,16 +245,28 @@ def _as_call(function: Callable[..., Any], mode: Mode) -> Callable[..., Any]:
     return call
 
 
-def _savepoint(self: Any, context: Context) -> Savepoint:
-    return Savepoint(self, context)
+def _savepoint(self: Any, context: Context) -> AbstractContextManager[None]:
+    state = tracked_state(self)
+    if state is None or not state.is_in_call():
+        return Savepoint(self, context)
+    return _nested(Savepoint(self, context), state.savepoint(self, context))
+
+
+@contextmanager
+def _nested(outer: AbstractContextManager[None], inner: AbstractContextManager[None]) -> Iterator[None]:
+    with outer, inner:
+        yield
 
 
 def _migrate_in_transaction(self: Any, migrate: Callable[[], None]) -> None:
-    self._raftlog_store.run(self, Mode.PREDECESSOR, migrate)
-
-
-def _reach_feature_level(self: Any, level: int) -> None:
-    self._raftlog_store.set_level(level)
+    # The new state may take objects from the old one, which must stay as they are if the migration fails.
+    members = vars(self)
+    live = {name: members[name] for name in self._state.codecs if name in members}
+    members.update(copy_tree(live))
+    try:
+        self._raftlog_store.run(self, Mode.PREDECESSOR, migrate)
+    finally:
+        members.update(live)
 
 
 def _use_scratch_folder(self: Any, folder: Path) -> None:
@@ -252,7 +279,12 @@ def _remove_scratch_files(self: Any) -> None:
 
 def _detached_copy(self: Any) -> object:
     detached, store = object.__new__(type(self)), self._raftlog_store.detached_copy()
+    state = tracked_state(self)
+    assert state is not None, "a class with a store has a plan"
+    committed = state.committed_members(self)
+    vars(detached).update({name: committed[name] for name in self._state.codecs if name in committed})
     vars(detached).update({STORE: store, **{name: Table._of(store, name) for name in store.tables}})
+    vars(detached)["_raftlog_plan"] = None  # the live attributes belong to the original's transactions
     return detached
 
 

@@ -5,6 +5,7 @@ numbers to the log before its first command (`raftlog.node.calls.shard_declarati
 """
 
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -13,6 +14,7 @@ from raftlog.core.versions import CHECKS_SHARD_KEYS
 from raftlog.machine.method import command
 from raftlog.machine.protocols import KnowsItsShard
 from raftlog.machine.shard_key import ShardNumbers
+from raftlog.machine.state_kinds import run_hook
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.typed_machine import Machine, method_name_in
 
@@ -39,7 +41,11 @@ class ShardIdentity(Machine):
 
     def attach(self, machine: StateMachine, context: Context) -> None:
         """Serve this instance of the user's state machine, whose commands get this context."""
-        self._on_declared = machine.adopt_shard_numbers if isinstance(machine, KnowsItsShard) else None
+        self._on_declared = (
+            partial(run_hook, machine, context, machine.adopt_shard_numbers)
+            if isinstance(machine, KnowsItsShard)
+            else None
+        )
         context._shard = self.numbers
 
     @command

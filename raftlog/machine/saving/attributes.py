@@ -19,6 +19,7 @@ from typing import Annotated, Any, Union, get_args, get_origin
 import msgspec
 from msgspec import inspect as shapes
 
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
 from raftlog.machine.errors import union_of
 from raftlog.machine.saving import plain_data
 from raftlog.machine.serialization import (
@@ -27,12 +28,15 @@ from raftlog.machine.serialization import (
     has_private_fields,
     why_unsupported,
 )
-from raftlog.machine.values.codec import STATE, Mismatch, own_decoder, own_encoder
+from raftlog.machine.tracking.containers import plain_class
+from raftlog.machine.tracking.state import SLOT, level_of, tracked_state, untracked
+from raftlog.machine.tracking.value_tree import has_named_zone
+from raftlog.machine.values.codec import STATE, Mismatch, codec_of, own_decoder, own_encoder
 from raftlog.machine.values.models import is_model
 from raftlog.machine.values.nodes import OBJECT_TYPES, SET_TYPES
 from raftlog.machine.values.object_fields import SCALAR_TYPES, field_names
 from raftlog.machine.values.ordered_sets import PLAIN, in_order
-from raftlog.machine.values.type_tree import OPAQUE, is_native, is_table
+from raftlog.machine.values.type_tree import OPAQUE, is_native, is_table, type_tree
 
 _STAND_INS: Mapping[Any, Any] = {
     collections.defaultdict: dict, collections.OrderedDict: dict, collections.Counter: dict, collections.deque: list,
@@ -67,7 +71,7 @@ class ClassState:
     def __init__(self, owner: str, hints: Mapping[str, Any]) -> None:
         """Build the encoders for the attribute types in `hints`. Raises MachineRefused if a type cannot be encoded."""
         self._owner = owner
-        self._hints = hints
+        self.hints = hints
         saved = self.saved_types = {name: saved_type(hint) for name, hint in hints.items()}
         """What a snapshot holds for each attribute."""
         for name, hint in saved.items():
@@ -86,6 +90,15 @@ class ClassState:
         self._encoders |= {
             name: plain_data.encode_whole for name, hint in saved.items() if has_private_fields(hint)
         }
+        self._without_zones = {
+            name: self._encoders.get(name, msgspec.msgpack.encode)
+            for name, hint in saved.items()
+            if is_native(hint) and contains(hint, (shapes.DateTimeType, shapes.TimeType))
+        }
+        """The encoders that keep only the offset of a `ZoneInfo`, as all levels below `COMMANDS_ARE_ATOMIC` do."""
+        self._encoders |= {
+            name: _keeping_zones(encode, saved[name]) for name, encode in self._without_zones.items()
+        }
         self._encoders |= {
             name: encode for name, hint in saved.items() if (encode := own_encoder(hint, STATE))
         }
@@ -98,14 +111,35 @@ class ClassState:
         self.with_sets = tuple(name for name, hint in saved.items() if contains(hint, SET_TYPES))
         """The attributes whose types contain sets."""
 
-    def _decode(self, content: bytes) -> Any:
-        saved = self._decode_native(content)
+    def _decode(self, content: bytes, level: int = LEVEL) -> Any:
+        try:
+            saved = self._decode_native(content)
+        except msgspec.ValidationError as error:
+            if level < COMMANDS_ARE_ATOMIC:
+                raise
+            saved = self._decode_one_by_one(content, error)
         for name, decode in self._decoders.items():
             if (data := getattr(saved, name)) is not msgspec.UNSET:
                 try:
                     setattr(saved, name, None if data == _NIL else decode(data))
                 except ValueError as error:
                     raise Mismatch.at(name, error) from None
+        return saved
+
+    def _decode_one_by_one(self, content: bytes, error: msgspec.ValidationError) -> Any:
+        """Decode what msgspec alone rejects, such as a named time zone or a default that its annotation forbids."""
+        saved = self._decode_native(b"\x80")
+        try:
+            for name, data in msgspec.msgpack.decode(content, type=dict[str, msgspec.Raw]).items():
+                if name not in self.saved_types:
+                    continue
+                try:
+                    value = getattr(self._decode_native(msgspec.msgpack.encode({name: data})), name)
+                except msgspec.ValidationError:
+                    value = codec_of(type_tree(self.saved_types[name]), STATE).decode(data)
+                setattr(saved, name, value)
+        except ValueError:
+            raise error from None
         return saved
 
     def view(self, machine: object, *, has_more: bool = False) -> dict[str, Any]:
@@ -115,11 +149,15 @@ class ClassState:
             MachineRefused: an attribute is not annotated, is not set, or cannot be encoded.
         """
         self._check_attributes(machine, has_more=has_more)
-        return self._view_of({name: getattr(machine, name) for name in self.names})
+        return self._view_of({name: getattr(machine, name) for name in self.names}, level_of(machine))
 
-    def _view_of(self, values: Mapping[str, object]) -> dict[str, Any]:
+    def _view_of(self, values: Mapping[str, object], level: int = LEVEL) -> dict[str, Any]:
         containers = {name: as_plain_container(value) for name, value in values.items()}
-        return plain_data.view(containers, self._shallow, self._encoders)
+        view = plain_data.view(containers, self._shallow, self._encoders)
+        for name in self._without_zones.keys() & values.keys() if level < COMMANDS_ARE_ATOMIC else ():
+            if has_named_zone(containers[name]):
+                view |= plain_data.view({name: containers[name]}, (), self._without_zones)
+        return view
 
     def pieces(self, view: Mapping[str, Any]) -> Iterator[bytes]:
         """Encode a view in chunks. Raises MachineRefused if a value cannot be encoded."""
@@ -131,12 +169,18 @@ class ClassState:
 
     def restore(self, machine: object, chunks: Iterable[bytes], version: int = 1) -> None:
         """Set a new state machine's attributes from a snapshot. Attributes that it lacks keep their initial values."""
-        self.assign(machine, self.decode(b"".join(chunks)))
+        self.assign_restored(machine, self.decode(b"".join(chunks), level_of(machine)))
 
-    def decode(self, content: bytes) -> dict[str, Any]:
+    def assign_restored(self, machine: object, values: Mapping[str, Any]) -> None:
+        """Set attributes to values that were just decoded, and that nothing else refers to."""
+        self.assign(machine, values)
+        if (state := tracked_state(machine)) is not None:
+            state.restored = {name: getattr(machine, name) for name in values}
+
+    def decode(self, content: bytes, level: int = LEVEL) -> dict[str, Any]:
         """Decode a map of attributes, and skip those that the class does not have. Raises ValueError."""
         try:
-            saved = self._decode(content)
+            saved = self._decode(content, level)
         except msgspec.ValidationError as error:
             raise msgspec.ValidationError(f"{error}{MIGRATION_ADVICE}") from None
         # Decoding turns an int in a `float` field into a float. Undo that, or this replica would compute and encode
@@ -149,12 +193,16 @@ class ClassState:
 
     def assign(self, machine: object, values: Mapping[str, Any]) -> None:
         """Set attributes of a new state machine to decoded values."""
+        if (state := tracked_state(machine)) is not None:  # which first notes the initial containers
+            state.release()
         # Reuse the containers that `__init__` created: their type, settings and sharing are not in the snapshot.
-        initial_values = {name: getattr(machine, name, None) for name in self.names}
+        initial_values = {
+            name: getattr(machine, name, None) for name in self.names if name not in self.table_names
+        }
         references = collections.Counter(map(id, initial_values.values()))
         for name, initial in initial_values.items():
             value = values.get(name, msgspec.UNSET)
-            if type(initial) is tuple and type(value) is list and get_origin(self._hints[name]) is Sequence:
+            if type(initial) is tuple and type(value) is list and get_origin(self.hints[name]) is Sequence:
                 value = tuple(value)
             if value is not msgspec.UNSET:
                 setattr(machine, name, fill_container(initial, value, is_shared=references[id(initial)] > 1))
@@ -171,7 +219,7 @@ class ClassState:
     def same_typed(self, before: "ClassState") -> list[str]:
         """Return the attributes that a migration copies."""
         return [
-            name for name in self.names if name in before.names and before._hints[name] == self._hints[name]
+            name for name in self.names if name in before.names and before.hints[name] == self.hints[name]
         ]
 
     def encode_attributes(self, machine: object, names: Sequence[str]) -> Iterator[bytes]:
@@ -193,7 +241,8 @@ class ClassState:
 
     def change(self, machine: object, work: Callable[..., object], *args: object, old: object = None) -> None:
         """Run work that may change the whole state, such as a migration from `old`. If it raises, drop the instance."""
-        work(*args)
+        with untracked(machine):
+            work(*args)
         for name in self.names if getattr(getattr(old, "_state", None), "table_names", ()) else ():
             if is_table(type(value := getattr(machine, name, None))):  # a restore would yield a dict
                 setattr(machine, name, as_plain_container(value))
@@ -259,6 +308,16 @@ class ClassState:
             )
 
 
+def _keeping_zones(encode: Callable[[Any], bytes], hint: Any) -> Callable[[Any], bytes]:
+    """Return an encoder that names each `ZoneInfo`. That is slow, so values without one keep their encoder."""
+
+    def encode_with_zones(value: Any) -> bytes:
+        data = encode(value)
+        return codec_of(type_tree(hint), STATE).encode(value) if has_named_zone(value) else data
+
+    return encode_with_zones
+
+
 def can_save(hint: Any, *, only_native: bool = True) -> bool:
     """Return whether a snapshot can hold an attribute with this annotation."""
     return is_native(saved_type(hint)) if only_native else why_unsupported(saved_type(hint)) is None
@@ -270,7 +329,7 @@ def attributes_of(machine: object) -> dict[str, object]:
         name: getattr(machine, name)
         for cls in type(machine).__mro__
         for name, member in vars(cls).items()
-        if type(member) is _SLOT_TYPE and name != "__weakref__" and hasattr(machine, name)
+        if type(member) is _SLOT_TYPE and name not in ("__weakref__", SLOT) and hasattr(machine, name)
     }
     return slots | {name: value for name, value in vars(machine).items() if not is_cached(machine, name)}
 
@@ -366,7 +425,7 @@ def _accept_numbers(hint: Any) -> Any:
 
 def as_plain_container(value: object) -> object:
     """Convert a special container to the dict or list that a snapshot stores, keeping its order."""
-    if type(value) in (dict, list):
+    if type(value) in plain_data.COPIED:
         return value
     if isinstance(value, collections.abc.Mapping):
         return dict(value)
@@ -529,8 +588,8 @@ class RoundTripComparison:
 
 
 def _types_of(values: Sequence[Any]) -> list[type]:
-    """Return the type of each value. An ordered set counts as a plain set."""
-    kinds = list(map(type, values))
+    """Return the type of each value. An ordered set or a tracked container counts as a plain one."""
+    kinds = list(map(plain_class, values))
     return list(map(PLAIN.get, kinds, kinds))
 
 

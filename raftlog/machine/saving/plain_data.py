@@ -16,6 +16,7 @@ import msgspec
 from msgspec import inspect as shapes
 
 from raftlog.machine.serialization import MachineRefused, map_deep
+from raftlog.machine.tracking.containers import TrackedDict, TrackedList
 from raftlog.machine.values.codec import array_head, map_head
 from raftlog.machine.values.nodes import TextType, walk_type
 from raftlog.machine.values.type_tree import type_tree
@@ -25,6 +26,8 @@ _ITEMS_AT_A_TIME: Final = 2_000
 """The number of items encoded in one call, which holds the GIL for about a millisecond."""
 _encode = msgspec.msgpack.Encoder().encode
 _NO_ENCODING = (TypeError, ValueError, OverflowError)
+COPIED: Final = (dict, list, TrackedDict, TrackedList)
+"""The containers that msgspec encodes as they are, and whose `copy` is a plain dict or list."""
 
 _IMMUTABLE_TYPES = (
     shapes.NoneType, shapes.BoolType, shapes.IntType, shapes.FloatType, shapes.StrType, shapes.BytesType,
@@ -84,7 +87,7 @@ def view(
     copied = frozenset(shallow)
     captured: dict[str, Any] = {}
     for name, value in state.items():
-        if name in copied and type(value) in (dict, list):
+        if name in copied and type(value) in COPIED:
             captured[name] = value.copy()
             continue
         try:

@@ -13,11 +13,13 @@ from typing import Any, get_args, get_origin
 
 import msgspec
 
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
 from raftlog.machine import inheritance
 from raftlog.machine.saving import plain_data
-from raftlog.machine.saving.attributes import ClassState, attributes_of, can_save
+from raftlog.machine.saving.attributes import ClassState, attributes_of, can_save, saved_type
 from raftlog.machine.saving.stream_format import Chunk
-from raftlog.machine.serialization import MachineRefused
+from raftlog.machine.serialization import MachineRefused, why_unsupported
+from raftlog.machine.tracking.state import level_of
 from raftlog.util.annotations import annotations_of
 
 PARTS_KEY = "raftlog_parts"
@@ -65,7 +67,10 @@ def choose_state(
     names = inheritance.attributes_outside(cls, parts, root)
     own_hints = {name: hint for name, hint in hints(cls).items() if name in names} if names else {}
     if not hasattr(cls, "use_scratch_folder"):
-        return _compose(cls, ComposedState(cls.__name__, own_hints, parts, only_native=has_native_calls()))
+        state = older = ComposedState(cls.__name__, own_hints, parts)
+        if not state.is_native and has_native_calls():
+            older = ComposedState(cls.__name__, own_hints, parts, only_native=True)
+        return _compose(cls, state, older)
     if len(parts) > 1 or (own_hints and hasattr(cls, "write_shared")):
         raise MachineRefused(
             f"{cls.__name__} keeps its state in files, which cannot be saved together with anything else: serve "
@@ -74,21 +79,40 @@ def choose_state(
     return None
 
 
-def _compose(cls: Any, state: "ComposedState") -> ClassState | None:
-    """Install `capture`, `write` and `restore` methods on `cls` that delegate to `state`."""
+def _compose(cls: Any, state: "ComposedState", older: "ComposedState") -> Any:
+    """Install `capture`, `write` and `restore` methods on `cls`, and return the value of its `_state`.
+
+    The methods delegate to `state`, and below the feature level `COMMANDS_ARE_ATOMIC` to `older`.
+    """
+    by_level = _StateByLevel(state, older)
 
     def capture(self: object) -> object:
-        return state.view(self)
+        return by_level.of(self).view(self)
 
     def write(self: object, view: Any) -> Iterator[bytes]:
-        return state.pieces(view)
+        return by_level.of(self).pieces(view)
 
     def restore(self: object, chunks: Iterable[bytes], version: int) -> None:
-        state.restore(self, chunks, version)
+        by_level.of(self).restore(self, chunks, version)
 
     cls.capture, cls.write, cls.restore = capture, write, restore
-    cls._composed = True
-    return None if state.is_inherited else state
+    cls._composed, cls._unsavable = True, state.unsavable
+    return by_level.__get__(None, cls) if older is state else by_level
+
+
+class _StateByLevel:
+    """The `_state` of a class some of whose attributes are saved only from the level `COMMANDS_ARE_ATOMIC` on."""
+
+    def __init__(self, state: "ComposedState", older: "ComposedState") -> None:
+        self._state = state
+        self._older = older
+
+    def of(self, machine: object) -> "ComposedState":
+        return self._state if level_of(machine) >= COMMANDS_ARE_ATOMIC else self._older
+
+    def __get__(self, machine: object, owner: type) -> "ComposedState | None":
+        state = self._state if machine is None else self.of(machine)
+        return None if state.is_inherited else state
 
 
 class _Parts(msgspec.Struct):
@@ -107,14 +131,17 @@ class ComposedState(ClassState):
     by_name = False
 
     def __init__(
-        self, owner: str, hints: Mapping[str, Any], parts: Sequence[type], *, only_native: bool = True
+        self, owner: str, hints: Mapping[str, Any], parts: Sequence[type], *, only_native: bool = False
     ) -> None:
         """`parts` are the base classes with a `capture`, `write` and `restore` of their own.
 
-        0.1.0 ran subclasses with any attributes, so no annotation is rejected: a set is saved as a sorted list, and
-        other attributes without an encoding are skipped. With `only_native`, so are those that 0.3.0 skipped, which may
-        hold a node's own settings.
+        A class with an attribute that has no encoding must still load for old logs, so that attribute is only listed in
+        `unsavable`. With `only_native`, a set is saved as a sorted list, and other attributes are skipped unless msgspec
+        alone encodes them.
         """
+        self.unsavable = {
+            name: why for name, hint in hints.items() if (why := why_unsupported(saved_type(hint)))
+        }
         self._sets = {
             name: kind
             for name, hint in hints.items()
@@ -139,16 +166,16 @@ class ComposedState(ClassState):
             for name, part in self._parts.items()
         }
         values = {name: getattr(machine, name) for name in self.names if hasattr(machine, name)}
-        return {PARTS_KEY: plain_data.CapturedBases(write)} | self._view_of(values)
+        return {PARTS_KEY: plain_data.CapturedBases(write)} | self._view_of(values, level_of(machine))
 
-    def _view_of(self, values: Mapping[str, Any]) -> dict[str, Any]:
+    def _view_of(self, values: Mapping[str, Any], level: int = LEVEL) -> dict[str, Any]:
         sets = {name: value for name, value in values.items() if name in self._sets}
         lists = {
             name: sorted(members, key=msgspec.msgpack.encode)
             for name, members in sets.items()
             if members is not None
         }
-        return super()._view_of({**values, **lists})
+        return super()._view_of({**values, **lists}, level)
 
     def _restore_sets(self, machine: object) -> None:
         for name, kind in self._sets.items():

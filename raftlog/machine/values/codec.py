@@ -671,14 +671,20 @@ def build_dataclass(cls: Any, values: Mapping[str, Any]) -> Any:
         value.__attrs_pre_init__()
     for name, item in values.items():
         object.__setattr__(value, name, item)
+    run_init_hooks(value)
+    return value
+
+
+def run_init_hooks(value: Any) -> None:
+    """Run what decoding runs on a new object: the validators of attrs, and then the post-init hook."""
+    cls = type(value)
     for field in getattr(cls, "__attrs_attrs__", ()):
         if field.validator is not None:
-            field.validator(value, field, values[field.name])
+            field.validator(value, field, getattr(value, field.name))
     if hook := getattr(
         cls, "__attrs_post_init__" if hasattr(cls, "__attrs_attrs__") else "__post_init__", None
     ):
         hook(value)
-    return value
 
 
 def without_unset_fields(body: bytes) -> bytes:

@@ -1,0 +1,12 @@
+"""The write barrier, which makes every call a transaction on ordinary objects. Reads are never intercepted.
+
+- `state`: `TrackedState`, which begins, commits and rolls back the calls of one instance.
+- `plan`: which attributes of a class are tracked, and how.
+- `undo_log`: the writes of the running call.
+- `containers`, `objects`, `heaps`: make dicts, lists, sets, stored objects and `heapq` log their writes.
+- `commit`: checks what a command has written, and adopts its new values.
+- `trackers`, `container_trackers`, `record_trackers`: what a commit does for each annotated type.
+- `tracker_builder`: derives those trackers from an annotation.
+- `value_tree`: walks and copies values by their classes.
+- `plain_calls`: the same rules for a method that a unit test calls on a plain instance.
+"""

@@ -1,0 +1,52 @@
+"""Makes `heapq` log its writes to a tracked list. Its C functions would change the list behind the subclass's back."""
+
+import builtins
+import heapq
+import threading
+from collections.abc import Callable
+from functools import partial
+from types import BuiltinFunctionType
+from typing import Any
+
+from raftlog.machine.tracking.containers import TrackedList
+
+_once = threading.Lock()
+_is_redirected = False
+
+
+def track_heaps() -> None:
+    """Let the functions of `heapq` run their Python versions on tracked lists, which leave the same order."""
+    global _is_redirected  # noqa: PLW0603
+    with _once:
+        if _is_redirected:
+            return
+        from raftlog.util.redirect import redirect
+
+        for name, in_python in _python_functions().items():
+            if type(function := getattr(heapq, name, None)) is BuiltinFunctionType:
+                redirect(function, partial(_choosing, in_python))
+        _is_redirected = True
+
+
+def _choosing(in_python: Callable[..., Any], in_c: Callable[..., Any]) -> Callable[..., Any]:
+    def call(heap: list[Any], /, *item: Any) -> Any:
+        return in_python(heap, *item) if isinstance(heap, TrackedList) else in_c(heap, *item)
+
+    return call
+
+
+def _python_functions() -> dict[str, Any]:
+    """Run `heapq` once more, without the C module that replaces its functions."""
+
+    def import_without_c(name: str, *args: Any) -> Any:
+        if name == "_heapq":
+            raise ImportError(name)
+        return __import__(name, *args)
+
+    loader: Any = heapq.__spec__.loader
+    names: dict[str, Any] = {
+        "__name__": "heapq",
+        "__builtins__": vars(builtins) | {"__import__": import_without_c},
+    }
+    exec(loader.get_code("heapq"), names)  # noqa: S102
+    return names

@@ -1,0 +1,96 @@
+"""Runs a method that is called directly, as in a unit test, under the rules that it has on a node."""
+
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache, partial
+from types import FrameType
+from typing import Any, Final
+
+from raftlog.machine.applying.partial_updates import partial_updates_of
+from raftlog.machine.applying.state_classes import state_classes, with_bases
+from raftlog.machine.errors import MachineError
+from raftlog.machine.state_machine import Context
+from raftlog.machine.tracking.objects import watch_between_calls
+from raftlog.machine.tracking.state import SLOT, TrackedState, idle_state, tracked_state
+from raftlog.machine.tracking.value_tree import copy_tree, nodes_in
+from raftlog.machine.values.cache_costs import CacheCosts
+from raftlog.machine.values.caches import StateCaches
+
+_CONSTRUCTORS: Final = ("__init__", "__post_init__", "__attrs_post_init__")
+
+
+def call_directly(
+    function: Callable[..., Any],
+    machine: Any,
+    args: Sequence[Any],
+    kwargs: Mapping[str, Any],
+    *,
+    is_query: bool,
+) -> Any:
+    """Run a method or hook as a transaction, unless raftlog or an enclosing call is in charge of the instance."""
+    is_new = getattr(machine, SLOT, None) is None
+    if (
+        (is_new and _is_under_construction(machine))
+        or (state := tracked_state(machine)) is None
+        or state.is_managed
+    ):
+        return function(machine, *args, **kwargs)
+    contexts = [each for each in (*args, *kwargs.values()) if isinstance(each, Context)]
+    with state.lock:
+        if idle_state(machine, contexts[0].level if contexts else None) is None:
+            return function(machine, *args, **kwargs)
+        watch_between_calls(state)
+        call: Callable[[], Any] = partial(_call_on_copies, state, function, machine, args, kwargs)
+        if (caches := _caches_of(type(machine))) is not None:
+            call = partial(caches.run, call, is_query=False)
+        if is_query:
+            return state.run_query(machine, call)
+        if (updates := partial_updates_of(type(machine))) is not None:
+            call = partial(updates.run, call, None)
+        return state.run_command(machine, contexts, call)
+
+
+def _call_on_copies(
+    state: TrackedState,
+    function: Callable[..., Any],
+    machine: Any,
+    args: Sequence[Any],
+    kwargs: Mapping[str, Any],
+) -> Any:
+    """Call a method, and keep the caller from sharing nodes with the state. On a cluster, encoding separates them."""
+    args, kwargs = _detached(state, (args, kwargs))
+    try:
+        return _detached(state, function(machine, *args, **kwargs))
+    except MachineError as error:
+        error.args, fields = _detached(state, (error.args, vars(error)))
+        vars(error).update(fields)
+        raise
+
+
+def _detached(state: TrackedState, value: Any) -> Any:
+    """Return a value, or a copy if it has a node of the state, or one node twice."""
+    seen = set[int]()
+    for node in nodes_in(value):
+        if id(node) in seen or state.holds(node):
+            return copy_tree(value)
+        seen.add(id(node))
+    return value
+
+
+@cache
+def _caches_of(machine: type) -> StateCaches | None:
+    return StateCaches(with_bases(state_classes(machine)), CacheCosts(lambda: 0)) or None
+
+
+def _is_under_construction(machine: object) -> bool:
+    frame: FrameType | None = sys._getframe()
+    while frame is not None:
+        code = frame.f_code
+        if (
+            code.co_name in _CONSTRUCTORS
+            and code.co_argcount
+            and frame.f_locals.get(code.co_varnames[0]) is machine
+        ):
+            return True
+        frame = frame.f_back
+    return False

@@ -1,0 +1,497 @@
+"""`TrackedState`: the transactions of one instance of a `Machine`, from the feature level `COMMANDS_ARE_ATOMIC` on."""
+
+import sys
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from functools import cached_property
+from operator import is_
+from types import FrameType
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
+from raftlog.machine.atomic.object_image import ObjectImage
+from raftlog.machine.result import Kind, Result
+from raftlog.machine.rollback import mark_rolled_back
+from raftlog.machine.tracking.commit import Commit, Guard
+from raftlog.machine.tracking.container_trackers import NodeTracker
+from raftlog.machine.tracking.containers import Tracked
+from raftlog.machine.tracking.plan import Plan
+from raftlog.machine.tracking.record_trackers import HelperTracker
+from raftlog.machine.tracking.tracker_builder import prototype_of, why_untrackable
+from raftlog.machine.tracking.trackers import Tracker, UncheckedTracker, Unstorable
+from raftlog.machine.tracking.undo_log import ABSENT, UndoLog, running
+from raftlog.machine.tracking.value_tree import copy_tree
+from raftlog.machine.values.object_fields import SCALAR_TYPES
+
+if TYPE_CHECKING:
+    from raftlog.machine.shard_key import ShardNumbers
+    from raftlog.machine.state_machine import Context
+
+R = TypeVar("R")
+SLOT: Final = "_raftlog_tracked"
+"""The slot of a `Machine` that holds its `TrackedState`."""
+_OK: Final = Kind.OK
+
+
+class TrackedState:
+    """Begins, commits and rolls back the calls of one instance. It does not refer to the instance, which owns it.
+
+    Containers and objects log their own writes. The instance's attributes are few, so a call compares them instead.
+
+    Invariants, between two calls and once the state is adopted:
+
+    - Each attribute holds what a restore would give it, so a replica that was restored equals one that was not.
+    - Each node is in one place. A container refers to `log`, and an object is in `objects`.
+    """
+
+    def __init__(self, machine: Any) -> None:
+        """Prepare for an instance that `__init__` has just built. Its attributes are adopted before its first call."""
+        self.plan: Plan = machine._raftlog_plan
+        self.level = LEVEL
+        self.is_managed = False
+        """Whether raftlog itself runs all calls. A direct call, which may come from any thread, is then no transaction."""
+        self.lock = threading.RLock()
+        """Makes the direct calls of a plain instance run one at a time."""
+        self.restored: Mapping[str, Any] = {}
+        """The values that a restore has assigned, which need no check."""
+        self.versions: dict[str, int] | None = getattr(
+            getattr(machine, "_raftlog_store", None), "versions", None
+        )
+        """For watched queries: a number for each attribute, which grows whenever the attribute may have changed."""
+        self._owner = type(machine).__name__
+        self._owner_id = id(machine)
+        initial = {name: getattr(machine, name, ABSENT) for name in self.plan.hints}
+        self._takes_none = {name for name, value in initial.items() if value is None}
+        self._prototypes = {
+            name: () if type(value) is tuple else prototype_of(value) for name, value in initial.items()
+        }
+        self._read: Callable[[Any], dict[str, Any]] = _read_with_slots if self.plan.slots else vars
+        self._call: FrameType | None = None
+        """The frame that runs the present call."""
+        self._is_query = False
+        self._shard: ShardNumbers | None = None
+        self._commit: Commit | None = None
+        self._scanned = 0
+        self._new_values: list[Any] = []
+        """For savepoints: what the first `_scanned` writes have added, which logs nothing until the commit."""
+        self._start_afresh()
+
+    def _start_afresh(self) -> None:
+        self.log = UndoLog()
+        self.objects: dict[int, Any] = {}
+        """The stored objects that can change, by id. These references keep the ids from being reused."""
+        self.usual_trackers: dict[type, Tracker] = {}
+        self.unusual_trackers: dict[int, Tracker] = {}
+        """The objects whose tracker is not the usual one of their class, such as a generic class's."""
+        self.guards: dict[int, Guard] = {}
+        self._members: dict[str, Any] | None = None
+        """The instance's members after the last call. None until the state is adopted."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(None), ()  # a copy of the instance gets a state of its own
+
+    @cached_property
+    def _trackers(self) -> dict[str, Tracker]:
+        typed = {name: self.plan.tracker_for(name, like) for name, like in self._prototypes.items()}
+        return self.plan.base_trackers | typed
+
+    # -- calls
+
+    def is_in_call(self) -> bool:
+        """Return whether the caller runs within a call of this instance."""
+        if running.state is not self or self._call is None:
+            return False
+        # An interrupted query may have left its call open.
+        frame: FrameType | None = sys._getframe() if self._is_query else self._call
+        while frame is not None and frame is not self._call:
+            frame = frame.f_back
+        return frame is not None
+
+    def apply(self, machine: Any, apply: Callable[..., Result], command: bytes, context: "Context") -> Result:
+        """Run `apply(machine, command, context)` as one transaction, which commits only if the result is OK."""
+        outer = self._begin(machine, context._shard, is_query=False)
+        outer_machine, context._atomic_machine = context._atomic_machine, machine
+        try:
+            if (result := apply(machine, command, context)).kind is _OK:
+                self._finish(machine)
+                return result
+        except BaseException as error:
+            self._roll_back(machine)
+            context.begin_again()
+            if self.plan.is_complete:
+                mark_rolled_back(error)
+            raise
+        finally:
+            self._call, running.state, context._atomic_machine = None, outer, outer_machine
+        self._roll_back(machine)
+        context.begin_again()
+        return result
+
+    def run_command(
+        self, machine: Any, contexts: Sequence["Context"], work: Callable[..., R], *args: Any
+    ) -> R:
+        """Run a hook or a direct call as one transaction. It may emit events and set timers through `contexts`."""
+        outer = self._begin(machine, contexts[0]._shard if contexts else None, is_query=False)
+        # Several sessions may end in one command, and a unit test may reuse its context.
+        before = [(context, context._atomic_machine, context._savepoint()) for context in contexts]
+        for context in contexts:
+            context._atomic_machine = machine
+        try:
+            result = work(*args)
+            self._finish(machine)
+            return result
+        except BaseException:
+            self._roll_back(machine)
+            for _, _, discard_effects in before:
+                discard_effects()
+            raise
+        finally:
+            self._call, running.state = None, outer
+            for context, outer_machine, _ in before:
+                context._atomic_machine = outer_machine
+
+    def run_query(self, machine: Any, work: Callable[..., R], *args: Any) -> R:
+        """Run a query, and undo its changes."""
+        outer = self._begin(machine, None, is_query=True)
+        try:
+            return work(*args)
+        finally:
+            running.state = outer
+            if (
+                self._call is sys._getframe()
+            ):  # otherwise this query was abandoned, and another call may be running
+                self.end_query(machine)
+
+    def end_query(self, machine: Any) -> None:
+        """Undo the changes of the running query, if there is one. Also for a query that was interrupted or is stuck."""
+        if self._call is not None and self._is_query:
+            self._roll_back(machine)
+            self._call = None
+
+    def _begin(self, machine: Any, shard: "ShardNumbers | None", *, is_query: bool) -> Any:
+        """Open a call that the caller's frame runs, and return the state whose call this thread was running."""
+        if self._call is not None:
+            self.end_query(machine)
+        if (before := self._members) is None or self.log.writes or not _is_same(self._read(machine), before):
+            self.settle(machine)
+        outer = running.state
+        self._is_query, self._shard, self._call, running.state = is_query, shard, sys._getframe(1), self
+        return None if outer is self else outer
+
+    def prepare(self, machine: Any) -> Commit | None:
+        """Check and adopt what the running command has written. It can still be rolled back. Raises TypeError."""
+        members, before = self._read(machine), self._members
+        assert before is not None, "a call begins with an adopted state"
+        if self._commit is not None or (not self.log.writes and _is_same(members, before)):
+            return self._commit
+        commit = self._commit = Commit(self)
+        trackers, hints = self._trackers, self.plan.hints
+        changed = _changed_names(members, before)
+        for name in changed:
+            if name not in trackers:
+                self._check_member(machine, name)
+            elif name not in members:
+                raise TypeError(
+                    f"{self._owner}.{name} is part of the state, and cannot be deleted: assign None instead"
+                )
+        commit.collect(self.log.writes)
+        typed = [name for name in changed if name in hints]
+        commit.count_references([before[name] for name in typed], [members[name] for name in typed], members)
+        if self._shard is not None:
+            self._check_keys(self._shard, members, before, commit)
+        for name in changed:
+            if name in trackers and (value := self._adopt(name, members[name], commit)) is not members[name]:
+                self._assign(machine, name, value)
+        if commit.changes:
+            commit.check_changes(self._read(machine))
+        return commit
+
+    def _finish(self, machine: Any) -> None:
+        if (commit := self.prepare(machine)) is not None:
+            if self.versions is not None:
+                self._raise_versions(self.versions, self._read(machine), commit)
+            commit.finish()
+            self._members = self._read(machine).copy()
+            self._commit = None
+        if self._scanned or self._new_values:
+            self._scanned, self._new_values = 0, []
+
+    def _roll_back(self, machine: Any) -> None:
+        if self.log.writes or self.log.disordered:
+            self.log.undo()
+        if self._members is not None:
+            self._restore_members(machine, self._members)
+        self._commit, self._scanned, self._new_values = None, 0, []
+
+    @contextmanager
+    def savepoint(self, machine: Any, context: "Context") -> Iterator[None]:
+        """Undo a block's writes, events and timer changes if the block raises."""
+        call, mark, members = self._call, len(self.log.writes), self._read(machine).copy()
+        # The values that the command has stored so far are not tracked yet, so the block needs an image of them.
+        (scan := Commit(self)).collect(self.log.writes[self._scanned :])
+        added = (value for _, _, change in scan.changes.values() for value in change.added)
+        self._new_values += (value for value in added if type(value) not in SCALAR_TYPES)
+        self._scanned = mark
+        assigned = _changed_names(members, self._members or {})
+        image = ObjectImage([*self._new_values, *map(members.get, assigned)])
+        discard_effects = context._savepoint()
+        try:
+            yield
+        except BaseException:
+            if self._call is call:  # an abandoned generator may leave its block during a later call
+                self.log.undo(mark)
+                image.restore()
+                self._restore_members(machine, members)
+                discard_effects()
+                self._scanned = min(self._scanned, mark)
+            raise
+
+    # -- the instance's own attributes
+
+    def _check_member(self, machine: Any, name: str) -> None:
+        """Handle a change of a member that no snapshot saves by name."""
+        if name in self.plan.ignored or not self.plan.is_complete or self._call is None:
+            return
+        if not isinstance(getattr(type(machine), name, None), cached_property):
+            raise TypeError(
+                f"{self._owner}.{name} is set but not annotated in the class body, so a restart would lose it: "
+                "annotate it there, and give it an initial value"
+            )
+        vars(machine).pop(name, None)
+
+    def _check_keys(
+        self, shard: "ShardNumbers", members: Mapping[str, Any], before: Mapping[str, Any], commit: Commit
+    ) -> None:
+        """Reject each entry of another shard that is new or has a new value. Old data may have such entries."""
+        for name in self.plan.keyed:
+            old, new = before.get(name), members.get(name)
+            keys = commit.written_keys(old)
+            if new is not old and isinstance(new, dict | set | frozenset):
+                kept = old if isinstance(old, dict | set | frozenset) else ()
+                is_mapping = isinstance(new, dict) and isinstance(kept, dict)
+                keys += (key for key in new if key not in kept or (is_mapping and new[key] != kept[key]))  # type: ignore[index]
+            for key in keys:
+                if shard.is_foreign(key) and new is not None and key in new:
+                    shard.check(f"{self._owner}.{name}", key)
+
+    def _adopt(self, name: str, value: Any, commit: Commit) -> Any:
+        if value is None and (name in self._takes_none or commit.takes_restorable):
+            return None
+        try:
+            return self._trackers[name].adopt(value, commit)
+        except Unstorable as error:
+            raise TypeError(f"{self._owner}.{name}{error.path} {error.problem}") from None
+
+    def _assign(self, machine: Any, name: str, value: Any) -> None:
+        if name in self.plan.slots:
+            object.__setattr__(machine, name, value)
+        else:
+            vars(machine)[name] = value
+
+    def _restore_members(self, machine: Any, before: dict[str, Any]) -> None:
+        if _is_same(members := self._read(machine), before):
+            return
+        for name in _changed_names(members, before):
+            if name in self._trackers or (self.plan.is_complete and name not in self.plan.ignored):
+                if name in before:
+                    self._assign(machine, name, before[name])
+                else:
+                    del vars(machine)[name]
+
+    def _raise_versions(self, versions: dict[str, int], members: Mapping[str, Any], commit: Commit) -> None:
+        written = {tracker for _, tracker, _ in commit.changes.values()}
+        is_unknown = not all(tracker.is_exclusive for tracker in written)
+        for name, trackers in self._nested_trackers.items():
+            if (
+                is_unknown
+                or members[name] is not (self._members or {})[name]
+                or not written.isdisjoint(trackers)
+            ):
+                versions[name] = versions.get(name, 0) + 1
+
+    @cached_property
+    def _nested_trackers(self) -> dict[str, set[Tracker]]:
+        """For each attribute, the trackers of all values within it."""
+        nested = {}
+        for name in self.plan.hints:
+            level = nested[name] = {self._trackers[name]}
+            while level := {part for each in level for part in each.parts} - nested[name]:
+                nested[name] = nested[name] | level
+        return nested
+
+    # -- the whole state
+
+    def set_level(self, machine: Any, level: int) -> None:
+        """Run the following calls at this feature level."""
+        if level < COMMANDS_ARE_ATOMIC:
+            self.release()
+        self.level = level
+        if (store := getattr(machine, "_raftlog_store", None)) is not None:
+            store.set_level(machine, level)
+
+    def release(self) -> None:
+        """Stop tracking, before work that may change anything. The next call adopts the whole state again."""
+        self.restored = {}
+        if self._members is not None:
+            self.log.close()
+            self._start_afresh()
+
+    def settle(self, machine: Any) -> None:
+        """Adopt what has been assigned outside any call. A value that no snapshot can hold stays, but unchecked."""
+        if self._members is not None:
+            outer, running.state, self._shard = running.state, self, None
+            try:
+                self._finish(machine)
+                return
+            except TypeError:  # such as a mock that a unit test has stored
+                self._commit = None
+                self.release()
+            finally:
+                running.state = outer
+        self.adopt_all(machine, is_strict=False)
+
+    def adopt_all(self, machine: Any, *, is_strict: bool) -> None:
+        """Replace each attribute by what a restore would give it, and track that.
+
+        Raises:
+            TypeError: with `is_strict`, a restore would change the state.
+        """
+        restored = self.restored
+        self.release()
+        commit = Commit(self, takes_restorable=True)
+        values = {
+            name: value for name in self._trackers if (value := getattr(machine, name, ABSENT)) is not ABSENT
+        }
+        outer, running.state = running.state, self
+        try:
+            if is_strict:
+                commit.count_references(
+                    [], [values[name] for name in self.plan.hints if name in values], values
+                )
+            for name, value in values.items():
+                tracker = self._trackers[name]
+                if restored.get(name, ABSENT) is value and tracker.has_nodes:
+                    [value] = tracker.track_restored([value], commit)
+                else:
+                    value = self._adopt_initial(name, value, commit, is_strict=is_strict)
+                self._assign(machine, name, value)
+        except BaseException:
+            self.log.close()
+            self._start_afresh()
+            raise
+        finally:
+            running.state = outer
+        self.log.writes.clear()
+        self._members = self._read(machine).copy()
+        for name in self.plan.hints if self.versions is not None else ():
+            self.versions[name] = self.versions.get(name, 0) + 1  # type: ignore[index, union-attr]
+
+    def _adopt_initial(self, name: str, value: Any, commit: Commit, *, is_strict: bool) -> Any:
+        mark = len(self.log.writes)
+        try:
+            return self._adopt(name, value, commit)
+        except (TypeError, RecursionError):
+            if is_strict:
+                raise
+        self.log.undo(mark)
+        with suppress(RecursionError):
+            [value] = self._trackers[name].track_restored([copy_tree(value)], commit)
+        return value
+
+    def committed_members(self, machine: Any) -> dict[str, Any]:
+        """Return the instance's members without the assignments of the running call. For any thread."""
+        return (self._members if self._call is not None and self._members else self._read(machine)).copy()
+
+    def untrackable(self, machine: Any) -> str:
+        """Describe an initial value of a class that cannot log its writes, or return ""."""
+        for name in self.plan.hints:
+            if why := why_untrackable(self._trackers[name], getattr(machine, name, None)):
+                return f"{self._owner}.{name} {why}"
+        return ""
+
+    # -- for commits and barriers
+
+    def tracker_of(self, record: Any) -> Any:
+        """Return the tracker of a stored object, or of a helper object of a ready-made base."""
+        if id(record) not in self.objects:
+            return self._helpers
+        return self.unusual_trackers.get(id(record)) or self.usual_trackers[type(record)]
+
+    @cached_property
+    def _helpers(self) -> NodeTracker:
+        return HelperTracker(next(iter(self.plan.base_trackers.values()), UncheckedTracker()))
+
+    def forget(self, key: int) -> None:
+        """Stop tracking the object with this id."""
+        if self.objects.pop(key, None) is not None and (self.guards or self.unusual_trackers):
+            self.guards.pop(key, None)
+            self.unusual_trackers.pop(key, None)
+
+    def holds(self, node: Any) -> bool:
+        """Return whether a container or object is part of this state."""
+        return node._log is self.log if isinstance(node, Tracked) else id(node) in self.objects
+
+    def named(self, members: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the tracked attributes by their names in messages."""
+        return {f"{self._owner}.{name}": members[name] for name in self.plan.hints if name in members}
+
+
+def tracked_state(machine: Any) -> TrackedState | None:
+    """Return the tracked state of an instance, or None if its class answers for its whole state itself."""
+    state: TrackedState | None = getattr(machine, SLOT, None)
+    if state is not None and state._owner_id == id(machine):  # `copy.copy` copies the slot
+        return state
+    if getattr(machine, "_raftlog_plan", None) is None:
+        return None
+    object.__setattr__(machine, SLOT, state := TrackedState(machine))
+    return state
+
+
+def idle_state(machine: Any, level: int | None = None) -> TrackedState | None:
+    """Return the tracked state if a call must begin a transaction, which it need not within another call.
+
+    `level` is the feature level of a command.
+    """
+    if (state := tracked_state(machine)) is None or (running.state is state and state.is_in_call()):
+        return None
+    if level is not None and level != state.level:
+        state.set_level(machine, level)
+    return state if state.level >= COMMANDS_ARE_ATOMIC else None
+
+
+def level_of(machine: object) -> int:
+    """Return the feature level at which an instance runs. A plain instance has the highest."""
+    state: TrackedState | None = getattr(machine, SLOT, None)
+    return LEVEL if state is None else state.level
+
+
+@contextmanager
+def untracked(machine: Any) -> Iterator[None]:
+    """Run a block that may change the whole state, and in which a direct call is no transaction."""
+    if (state := tracked_state(machine)) is None:
+        yield
+        return
+    state.release()
+    was_managed, state.is_managed = state.is_managed, True
+    try:
+        yield
+    finally:
+        state.is_managed = was_managed
+        state.release()
+
+
+def _is_same(members: dict[str, Any], before: dict[str, Any]) -> bool:
+    return len(members) == len(before) and all(map(is_, members.values(), before.values()))
+
+
+def _changed_names(members: dict[str, Any], before: dict[str, Any]) -> list[str]:
+    changed = [name for name, value in members.items() if before.get(name, ABSENT) is not value]
+    if len(members) != len(before) or not all(map(before.__contains__, changed)):
+        changed += (name for name in before if name not in members)
+    return changed
+
+
+def _read_with_slots(machine: Any) -> dict[str, Any]:
+    slots = {name: getattr(machine, name) for name in machine._raftlog_plan.slots if hasattr(machine, name)}
+    return slots | vars(machine)

@@ -1,0 +1,68 @@
+"""Redirects functions that CPython implements in C, so that references which already exist follow.
+
+Replacing a module's attribute would miss `from heapq import heappush`, and every stored reference. So this module
+changes the function object itself. It is the only place that writes into CPython's objects, and its tests run on every
+supported Python.
+"""
+
+import ctypes
+from collections.abc import Callable
+from types import BuiltinFunctionType, ModuleType
+from typing import Any, Final
+
+_TAKES_TUPLE_AND_DICT: Final = 0x1 | 0x2
+"""`METH_VARARGS | METH_KEYWORDS`, with which a C function has the signature of `PyObject_Call`."""
+
+
+class _Definition(ctypes.Structure):
+    """`PyMethodDef`."""
+
+    _fields_ = (
+        ("name", ctypes.c_char_p), ("function", ctypes.c_void_p), ("flags", ctypes.c_int), ("doc", ctypes.c_char_p),
+    )  # fmt: skip
+
+
+class _Function(ctypes.Structure):
+    """`PyCFunctionObject`, after the header that all objects have."""
+
+    _fields_ = (
+        ("definition", ctypes.POINTER(_Definition)), ("owner", ctypes.c_void_p), ("module", ctypes.c_void_p),
+        ("weak_references", ctypes.c_void_p), ("vectorcall", ctypes.c_void_p),
+    )  # fmt: skip
+
+
+_new_function: Final = ctypes.PYFUNCTYPE(ctypes.py_object, *[ctypes.c_void_p] * 3)(
+    ("PyCFunction_NewEx", ctypes.pythonapi)
+)
+_keep_forever: Final = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("Py_IncRef", ctypes.pythonapi))
+
+
+def redirect(builtin: Callable[..., Any], wrap: Callable[[Callable[..., Any]], Callable[..., Any]]) -> None:
+    """Make every call of a built-in function run `wrap(original)` instead, for the rest of the process.
+
+    The function keeps its name, its documentation and its pickle, but gets another hash.
+
+    Raises:
+        RuntimeError: this Python lays the function out in an unknown way. Nothing was changed.
+    """
+    assert type(builtin) is BuiltinFunctionType, f"{builtin!r} is not written in C"
+    fields = _Function.from_address(id(builtin) + object.__basicsize__)
+    if BuiltinFunctionType.__basicsize__ != object.__basicsize__ + ctypes.sizeof(
+        _Function
+    ) or fields.owner != id(builtin.__self__):
+        raise RuntimeError(
+            f"raftlog cannot redirect {builtin.__name__} on this Python: use a supported CPython"
+        )
+    old = fields.definition.contents
+    original = _new_function(ctypes.addressof(old), fields.owner, fields.module)
+    # The new C function is `PyObject_Call`, which calls the owner. With a module as its owner, a function pickles by name.
+    owner = type("Redirection", (ModuleType,), {"__call__": staticmethod(wrap(original))})(
+        builtin.__module__ or ""
+    )
+    call = ctypes.cast(ctypes.pythonapi.PyObject_Call, ctypes.c_void_p)
+    definition = _Definition(old.name, call, _TAKES_TUPLE_AND_DICT, old.doc)
+    _keep_forever(owner)
+    _keep_forever(definition)
+    pointer, address = ctypes.pointer(definition), id(owner)
+    # One statement without a call, so that no other thread runs between the three writes.
+    fields.definition, fields.owner, fields.vectorcall = pointer, address, None
