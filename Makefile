@@ -12,7 +12,7 @@ CODE := $(wildcard raftlog statemachines jepsen_like tests bench examples hatch_
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv run test test-slow test-times test-lowest test-pythons sim rehearse soak accept check fix bench docs site clean
+.PHONY: help venv run test test-spaced test-slow test-times test-lowest test-pythons sim rehearse soak accept check fix bench docs site clean
 
 help: ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-13s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
@@ -44,6 +44,15 @@ PYTEST := $(RUN) -m pytest -p tests.tooling.suites --maxprocesses 8 --dist works
 
 test: $(STAMP) ## the quick tests (ARGS="tests/raftlog/core -k vote" runs what it names, slow ones too)
 	@$(PYTEST) -n $(PROCESSORS) $(or $(ARGS),--suite quick)
+
+# A copy with its own environment, because tests and tools resolve a symlink to the checkout.
+SPACED := build/with space
+
+test-spaced: $(STAMP) ## `make test` in a copy of the checkout whose path has a space
+	@rm -rf "$(SPACED)" && mkdir -p "$(SPACED)"
+	@tar -cf - $(addprefix --exclude=,./build ./.venv ./.git ./.hypothesis './.*_cache' __pycache__) . | tar -xf - -C "$(SPACED)"
+	@[ ! -e .git ] || ln -s ../../.git "$(SPACED)/.git"
+	@$(MAKE) -C "$(SPACED)" test PYTHON=../../$(RUN)
 
 # More workers than processors: tests of real nodes wait for elections now and then.
 test-slow: $(STAMP) ## the tests that `make test` leaves out because they take long

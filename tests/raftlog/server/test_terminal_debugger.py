@@ -60,7 +60,7 @@ def observed(monkeypatch):
 
 
 def files_in(output):
-    return {Path(file).name for file in re.findall(r"> (\S+)\(\d+\)\S+\(\)", output)}
+    return {Path(file).name for file in re.findall(r"> (.+?)\(\d+\)\S+\(\)", output)}
 
 
 @pytest.mark.parametrize("step, fails", list(product(STEPS, (False, True))))
