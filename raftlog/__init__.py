@@ -363,5 +363,5 @@ __all__ = [
     "to_seconds",
 ]
 
-__version__ = "0.6.0"
+__version__ = "0.7.0"
 """The release version. This is its only definition: the build reads it, and CHANGELOG.md begins with it."""

@@ -16,7 +16,7 @@ from raftlog.core.versions import LEVEL
 from tests.support import ROOT
 from tests.support.processes import run_program
 
-PREVIOUS_COMMIT = "ed6a27e4e65133987f3e04aab3258d5552ad9593"
+PREVIOUS_COMMIT = "47c6a5659c3b47c89d0fdad47cf674b349c1d0b1"
 """The commit of the previous release. CONTRIBUTING.md says when to change it."""
 
 _PACKAGES = ("raftlog", "statemachines", "jepsen_like")
