@@ -54,6 +54,7 @@ from raftlog.machine.shard_key import ShardKey
 from raftlog.machine.sharding import why_not_shardable
 from raftlog.node.conditions import Problem
 from raftlog.server import BadMachine, load_machine
+from raftlog.server.machine_loader import check_servable
 from raftlog.util.annotations import signature_of
 from raftlog.util.clock import keep_time_running
 from raftlog.util.first_run import EFFECT_WARNING, OUTPUT_FILE, OUTPUT_VARIABLE
@@ -582,7 +583,8 @@ def _specs_by_name(machines: Sequence[Given]) -> dict[str, str]:
         )
         if reason := why_not_importable(flag.spec):
             raise BadMachine(reason)
-        name = flag.name or default_name(load_machine(flag.spec).name)
+        loaded = check_servable(load_machine(flag.spec))
+        name = flag.name or default_name(loaded.name)
         if name in specs:
             raise BadMachine(
                 f"two state machines are called {name}: give one of them a different name, as in "

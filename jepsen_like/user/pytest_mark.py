@@ -25,6 +25,7 @@ from jepsen_like.util.suggestions import check_option_names
 from raftlog.checks.debugging import debug_session, show_output
 from raftlog.checks.detectors.timeout import warn_stopped_early
 from raftlog.checks.subprocess_replay import ReplayProcess
+from raftlog.machine.applying.class_check import check_class
 from raftlog.machine.applying.snapshot_check import check_restorable
 from raftlog.machine.serialization import MachineRefused
 from raftlog.testing.determinism_guard import outside
@@ -98,6 +99,7 @@ def run_marked(
         slow = None if mark.slow is None else notation.span(mark.slow)
         limit = notation.span(mark.limit)
         check_restorable(machine)
+        check_class(machine)
         other_process = _other_process(item, machine) if mark.another_process else None
     except (ValueError, MachineRefused) as error:
         raise pytest.fail.Exception(f"{item.name}: {error}", pytrace=False) from None

@@ -41,6 +41,7 @@ from raftlog.checks.detectors.timeout import warn_stopped_early
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.checks.generate.logs import Coverage
 from raftlog.checks.subprocess_replay import ReplayProcess
+from raftlog.machine.applying.class_check import check_class
 from raftlog.machine.applying.snapshot_check import check_restorable
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.annotations import signature_of
@@ -276,6 +277,7 @@ def check_arguments(machine: Callable[[], StateMachine], workload: Workload | No
         )
     if workload is None:
         check_restorable(machine)
+        check_class(machine)
         CallGenerator(type(machine()), Random(0))
         return
     if not inspect.iscoroutinefunction(workload):
@@ -283,3 +285,4 @@ def check_arguments(machine: Callable[[], StateMachine], workload: Workload | No
     if len(signature_of(workload).parameters) != 2:
         raise ValueError(f"the workload {workload.__qualname__} must take (client, random)")
     check_restorable(machine)
+    check_class(machine)

@@ -22,6 +22,7 @@ from raftlog.checks.replicas import Invariant, Replicas
 from raftlog.checks.state_growth import find_growing_sort
 from raftlog.checks.subprocess_replay import CannotImport
 from raftlog.core.ids import Micros
+from raftlog.machine.applying.class_check import check_class
 from raftlog.machine.applying.snapshot_check import check_restorable
 from raftlog.machine.division import declares_division
 from raftlog.machine.state_machine import StateMachine
@@ -123,6 +124,7 @@ def check_machine(
         raise ValueError(f"{len(times)} times for {len(commands or ())} commands: give one for each")
     with debug_session():
         check_restorable(machine)
+        check_class(machine)
         slow_micros = None if slow is None else round(to_seconds(slow) * 1e6)
         generated: list[GeneratedLog] = []
         with Replicas(

@@ -29,6 +29,7 @@ from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership
 from raftlog.core.topology import GroupName, GroupRole
 from raftlog.core.versions import LEVEL, Versions
+from raftlog.machine.applying.class_check import check_class
 from raftlog.machine.applying.migration_check import describe_unmentioned
 from raftlog.machine.code.stored_names import stored_names
 from raftlog.machine.dividing.workspace import Workspace
@@ -153,7 +154,9 @@ def check_upgrade(
     Raises:
         CheckFailed: the classes differ. The message names the first such command, the likely cause and a fix.
         LookupError: `backup` has no matching state machine, or several.
+        MachineRefused: a restart would lose state of the new class, so no node would start with it.
     """
+    check_class(new)
     if new.version < old.version:
         raise CheckFailed(
             f"{new.__name__} has version {new.version}, and {old.__name__} had {old.version}: no node starts with it"

@@ -12,7 +12,12 @@ from raftlog.core.topology import machine_name_in
 from raftlog.machine.naming import SHORT_NAMES, MachineFlag, default_name
 from raftlog.machine.state_machine import StateMachine
 from raftlog.server import BadMachine, load_machine
-from raftlog.server.machine_loader import load_further_machine, load_listed_machine, prefer_bundled_machines
+from raftlog.server.machine_loader import (
+    check_servable,
+    load_further_machine,
+    load_listed_machine,
+    prefer_bundled_machines,
+)
 from raftlog.util.worker.machine_import import import_bundled
 
 DEFAULT_MACHINE = SHORT_NAMES["kv"]
@@ -67,15 +72,16 @@ def find_machine(spec: str = DEFAULT_MACHINE) -> type[StateMachine]:
 
 
 def find_machines(flags: Sequence[str]) -> dict[str, type[StateMachine]]:
-    """Import the classes of several `--machine` flags, and return them by state machine name, in flag order.
+    """Import the classes that `--machine` flags ask to serve, and return them by state machine name, in flag order.
 
     Raises:
-        click.UsageError: a class cannot be imported, or two state machines have the same name.
+        click.UsageError: a class cannot be imported or served, or two state machines have the same name.
     """
     classes: dict[str, type[StateMachine]] = {}
     for flag in map(MachineFlag.parse, flags):
         try:
             machine = load_further_machine(flag.spec) if classes else find_machine(flag.spec)
+            check_servable(machine)
         except BadMachine as error:
             raise click.UsageError(str(error)) from error
         if (name := flag.name or default_name(machine.name)) in classes:

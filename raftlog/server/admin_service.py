@@ -62,7 +62,7 @@ from raftlog.node.state.standing import Standing
 from raftlog.server.archive_registry import ArchiveRegistry
 from raftlog.server.archive_service import ArchiveService, wait_for_copy
 from raftlog.server.build_info import runtime_versions
-from raftlog.server.machine_loader import BadMachine, load_further_machine
+from raftlog.server.machine_loader import BadMachine, check_servable, load_further_machine
 from raftlog.server.services.unary import CallRefused, Code
 from raftlog.server.splitting.dry_run import dry_run_parent
 from raftlog.server.splitting.trials import SplitTrials
@@ -299,6 +299,7 @@ class OperatorService:
             )
         with _translate_machine_errors():
             machine = await node.offload.run(partial(load_further_machine, spec))
+            await node.offload.run(partial(check_servable, machine))
             name = name or default_name(machine.name)
             if shards and (problem := why_not_shardable(machine)):
                 raise MachineNotChanged(problem)

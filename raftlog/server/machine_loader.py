@@ -8,7 +8,7 @@ from pathlib import Path
 
 from raftlog.core.group_list import ListedGroup
 from raftlog.core.topology import machine_name_in
-from raftlog.machine.applying.class_warnings import warn_of_mistakes
+from raftlog.machine.applying.class_check import check_class, warn_of_mistakes
 from raftlog.machine.applying.isolation import importing_apart
 from raftlog.machine.applying.snapshot_check import check_restorable
 from raftlog.machine.code.sources import import_pinned
@@ -28,6 +28,22 @@ class BadMachine(ValueError):
 
 class MissingClass(BadMachine):
     """The module or the class that a spec names does not exist."""
+
+
+class RejectedClass(BadMachine):
+    """A class loads, and may replay stored data, but must not be served because it would lose state."""
+
+
+def check_servable(machine: type[StateMachine]) -> type[StateMachine]:
+    """Return a loaded class if a node may serve it. Raises RejectedClass.
+
+    The loaders leave this check to their callers, because they also load the old classes of backups and archives.
+    """
+    try:
+        check_class(machine)
+    except MachineRefused as error:
+        raise RejectedClass(f"{machine.__name__} cannot be served: {error}") from None
+    return machine
 
 
 def load_listed_machine(

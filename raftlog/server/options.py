@@ -10,6 +10,7 @@ from raftlog.admin.values import Joining
 from raftlog.core.group_list import ListedGroup
 from raftlog.core.settings import Settings
 from raftlog.core.versions import LEVEL, Versions
+from raftlog.machine.applying.class_check import check_class
 from raftlog.machine.applying.snapshot_check import check_restorable
 from raftlog.machine.naming import default_name, why_invalid_name
 from raftlog.machine.serialization import MachineRefused
@@ -18,7 +19,7 @@ from raftlog.node.snapshots.retention import Retention
 from raftlog.server.access import Access
 from raftlog.server.address import Address
 from raftlog.server.declared_layouts import why_invalid_layouts
-from raftlog.server.machine_loader import load_listed_machine
+from raftlog.server.machine_loader import check_servable, load_listed_machine
 from raftlog.storage.directory.identity import MAX_NAME_BYTES
 from raftlog.storage.disk import Disk
 from raftlog.storage.local_disk import LocalDisk
@@ -237,6 +238,7 @@ class ServeOptions:
         for machine in (self.machine, *self.further_machines.values()):
             try:
                 check_restorable(machine)
+                check_class(machine)
             except MachineRefused as error:
                 raise BadOptions(f"{machine.__name__} cannot be served: {error}") from error
 
@@ -267,9 +269,11 @@ class ServeOptions:
         """Return the state machine class that runs an additional group on this node.
 
         Raises:
-            BadMachine: the class cannot be loaded, or its name differs from the one that the cluster has recorded.
+            BadMachine: the class cannot be loaded or served, or its name differs from the cluster's record.
         """
-        return self.machine if listed.is_first else load_listed_machine(listed, self.further_machines)
+        if listed.is_first:
+            return self.machine
+        return check_servable(load_listed_machine(listed, self.further_machines))
 
     @property
     def can(self) -> Versions:

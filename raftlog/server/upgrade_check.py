@@ -37,7 +37,7 @@ from raftlog.node.results.expected_results import class_identity, describe_chang
 from raftlog.node.skipped_checks import SkippedChecks
 from raftlog.server.build_info import surroundings
 from raftlog.server.errors import CannotServe
-from raftlog.server.machine_loader import BadMachine
+from raftlog.server.machine_loader import BadMachine, RejectedClass
 from raftlog.server.options import ServeOptions
 from raftlog.server.startup_progress import StartupProgress
 from raftlog.storage import Wal
@@ -114,16 +114,25 @@ class UpgradeChecks:
         """Check every changed class. A class that fails to load is skipped; the node runs without it.
 
         Raises:
-            CannotServe: a class behaves differently from its predecessor, or is older than its group requires.
+            CannotServe: a class would lose state, behaves differently from its predecessor, or is older than its
+                group requires.
         """
         self._wal = wal
         for listed in wal.listed.groups:
-            with suppress(BadMachine):
+            try:
                 if listed.id in wal.groups():
                     self._since_at_start[listed.id] = wal.listed.stored_since(listed.id, self._node)
                     self._add_replica(listed, wal)
                 elif listed.shards and not listed.shard:
                     self._machine_check(listed, *self._class_of(listed))
+            except RejectedClass as error:
+                # A node that ran without the class would let the feature level rise, and then no release could serve.
+                raise CannotServe(
+                    f"node {self._options.display_name} was not started, because of the state machine "
+                    f"{listed.machine_name}: {error}"
+                ) from error
+            except BadMachine:
+                continue
         for group, group_check in self._checks.items():
             group_check.names_code = wal.results.records_of(group).header.first_code is not None
         for check in self._machines.values():

@@ -6,6 +6,7 @@
 - `polling`: waiting for a condition.
 - `logs`, `tally`: log entries, commands and a small state machine.
 - `scenarios`, `seeds`: decorators and parameters for tests in virtual time.
+- `hiding`: keeps a deliberate fault from the static check of classes.
 - `line_counter`: a measure of work that does not depend on the host's speed.
 """
 

@@ -23,6 +23,7 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.server.machine_loader import (
     BadMachine,
     MissingClass,
+    check_servable,
     load_further_machine,
     load_machine,
     machines_in,
@@ -98,7 +99,7 @@ def load(request: Load) -> Loaded:
                     f"{machine.__name__}, or start again with --fresh"
                 )
             flags.append(str(flag))
-            classes.append(machine)
+            classes.append(check_servable(machine))
     except BadMachine as error:
         is_explained = error.__cause__ is None or isinstance(error, MissingClass)
         return Loaded(None, [str(error)] if is_explained else traceback_lines(error.__cause__ or error))

@@ -16,5 +16,5 @@
 - `group_state`, `snapshot_check`: write and restore a snapshot, and verify a new one.
 - `live_rows`: rewrites a snapshot without the files of its tables, for backups and archives.
 - `state_parts`, `state_digests`: hash the state, so that replicas can compare it.
-- `class_warnings`: finds mistakes in a class that would show late.
+- `class_check`: rejects a class whose state a restart would lose, and warns of other mistakes.
 """

@@ -8,5 +8,6 @@
 - `data_files`, `path_expressions`: the files that a class reads.
 - `file_hashes`: reads files in folders and zip files.
 - `stored_names`: the names under which a class stores its values.
+- `data_flow`: the attributes and globals that a class reads and changes.
 - `handler_modules`: finds handlers that would not run.
 """

@@ -212,8 +212,6 @@ class SnapshotSchedule:
         self._writing_checkpoint: Index = 0
         self.restore_warning = ""
         """How a restore changes the state, once a snapshot was taken in spite of that."""
-        self._reported_unsaved: set[str] = set()
-        self._warn_of_unsaved(applier)
 
     def _stagger(self, newest: Manifest | None) -> None:
         """Take the next snapshot of a large state a little early. Replicas count alike, and would all start at once."""
@@ -221,17 +219,6 @@ class SnapshotSchedule:
         self._threshold_share = (
             1 - self._context.clock.entropy() % 1000 / 1000 * _MAX_STAGGER if is_large else 1.0
         )
-
-    def _warn_of_unsaved(self, applier: Applier) -> None:
-        """Log a warning once for each attribute that snapshots omit."""
-        for name in sorted(set(applier.unsaved) - self._reported_unsaved):
-            self._reported_unsaved.add(name)
-            advice = traits_of(type(applier.machine)).saving_advice
-            self._on_event(
-                f"{type(applier.machine).__name__}.{name} is not saved in snapshots, so a restart resets it. That is "
-                f"safe for a cache. If a command's result depends on the attribute, {advice}",
-                {"group": self._group, **WARNING},
-            )
 
     def _importable(self, machine: Callable[[], StateMachine], applier: Applier) -> MachineSpec | None:
         try:
@@ -574,7 +561,6 @@ class SnapshotSchedule:
             self.problem = f"the state machine cannot be captured: {describe_error(error)}"
             self._report_failure(self.problem, now)
             return None
-        self._warn_of_unsaved(applier)
         if (
             size <= MAX_COMPARED_BYTES
             and not self.restore_warning

@@ -324,6 +324,16 @@ def test_simulate_refuses_to_run_inside_an_event_loop() -> None:
         asyncio.run(main())
 
 
+@pytest.mark.parametrize("workload", [add, None])
+def test_a_class_whose_state_a_restart_would_lose_is_refused(workload) -> None:
+    class Late(Machine):
+        def note(self) -> None:
+            self.last = 1
+
+    with pytest.raises(MachineRefused, match=r"test_simulate\.py:\d+: Late\.last is set but not annotated"):
+        simulate(Late, workload, another_process=False)
+
+
 def test_a_machine_that_no_node_accepts_is_refused() -> None:
     class Lost(Machine):
         def __init__(self) -> None:

@@ -22,6 +22,7 @@ from raftlog.machine.event import Event
 from raftlog.machine.method import command, query
 from raftlog.machine.state_machine import Context
 from raftlog.machine.typed_machine import Machine
+from tests.support.hiding import unseen
 
 
 class Refused(MachineError):
@@ -243,7 +244,7 @@ class Shared(Machine):
     @command
     def add(self, name: str) -> int:
         """Count a name."""
-        self.totals[name] = self.totals.get(name, 0) + 1
+        unseen(self.totals)[name] = self.totals.get(name, 0) + 1
         return self.totals[name]
 
 
@@ -255,7 +256,7 @@ class Global(Machine):
 
     @command
     def join(self, name: str) -> None:
-        MEMBERS.add(name)
+        unseen(MEMBERS).add(name)
 
     @command
     def is_member(self, name: str) -> bool:
@@ -301,7 +302,7 @@ class Lazy(Machine):
 
     @command
     def add(self) -> None:
-        self.cache = 1
+        unseen(self).cache = 1
 
 
 class Showing(HashOrderedSnapshot):
@@ -342,3 +343,13 @@ class Laborious(Machine):
     @command
     def add(self, amount: int) -> None:
         self.value = sum(number * number for number in range(amount))
+
+
+class ClassBody(Machine):
+    """Keeps its state in the class body, where `check_class` sees it."""
+
+    texts: ClassVar[dict[str, str]] = {}
+
+    @command
+    def save(self, title: str, text: str) -> None:
+        self.texts[title] = text

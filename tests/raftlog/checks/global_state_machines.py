@@ -11,6 +11,7 @@ from contextlib import closing
 from pathlib import Path
 
 from raftlog import Machine, command, query
+from tests.support.hiding import unseen
 
 FEES: dict[str, int] = {}
 FEES.update(transfer=len(os.environ.get("UNLIKE_FEE", "xxx")))
@@ -43,7 +44,7 @@ class Orders(Machine):
     @command
     def order(self) -> int:
         """The number."""
-        return Numbering.following()
+        return unseen(Numbering).following()
 
 
 class Labels(Machine):
@@ -52,7 +53,7 @@ class Labels(Machine):
     @command
     def label(self) -> str:
         """A color."""
-        return next(COLORS)
+        return next(unseen(COLORS))
 
 
 class Cache(Machine):

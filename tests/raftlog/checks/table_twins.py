@@ -7,6 +7,7 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 
 from raftlog import Context, Machine, MachineError, Table, command, query
+from tests.support.hiding import unseen
 
 SEEN: list[str] = []
 
@@ -48,7 +49,7 @@ class Plain(Machine):
 
     @command
     def outside(self, key: str) -> None:
-        SEEN.append(key)
+        globals()["SEEN"].append(key)  # hidden from `check_class`
         self.items[key].count = len(SEEN)
 
     @command
@@ -66,7 +67,7 @@ class Plain(Machine):
 
     @command
     def unannotated(self, key: str) -> None:
-        self.last = key
+        unseen(self).last = key
 
     @command
     def wrong_result(self, key: str) -> str:

@@ -11,6 +11,7 @@ import pytest
 from raftlog import CheckFailed, Machine, SqlMachine, check_machine, check_upgrade, command, encode_call
 from raftlog.checks.generate.logs import generate_log
 from raftlog.checks.generate.values import ValueGenerator
+from tests.support.hiding import unseen
 
 
 def named_line(message: object) -> str:
@@ -30,7 +31,7 @@ class Till(Machine):
 
     @command
     def note(self, cents: int) -> None:
-        self.last = cents
+        unseen(self).last = cents
         self.cents += cents
 
 
@@ -63,7 +64,7 @@ class Rooms(Machine):
     "machine, commands, line",
     [
         (Till, [encode_call(Till.discount, 5)], "self.cents += cents * 0.9"),
-        (Till, [encode_call(Till.note, 5)], "self.last = cents"),
+        (Till, [encode_call(Till.note, 5)], "unseen(self).last = cents"),
         (Rooms, [encode_call(Rooms.enter, 1)] * 2, "self.guests = json.loads"),
         (Rooms, [encode_call(Rooms.add, 1)] * 2, "return self.guests.copy()"),
     ],

@@ -67,6 +67,16 @@ DAMAGED, FAILED, USAGE, UNREACHABLE = 5, 1, 2, 4
             USAGE,
             "Unannotated.total is set but not annotated in the class body",
         ),
+        (
+            "cluster --dir D --machine tests.raftlog.checks.careless:ClassBody",
+            USAGE,
+            "ClassBody.texts belongs to the class",
+        ),
+        (
+            "serve --data-dir D --machine tests.raftlog.checks.careless:ClassBody",
+            USAGE,
+            "ClassBody.texts belongs to the class",
+        ),
         ("cluster --dir D --nodes 0", USAGE, "0 is not in the range 1<=x<=32"),
         ("kv get a --level", USAGE, "Option '--level' requires an argument"),
         ("kv put a --json", USAGE, "write -- before one that looks like a flag"),

@@ -7,7 +7,7 @@ import pytest
 from raftlog.server import Address, BadAddress, BadOptions, ServeOptions
 from raftlog.transport.tls import TlsFiles
 from statemachines.counter import Counter
-from tests.raftlog.checks.careless import Unannotated
+from tests.raftlog.checks.careless import ClassBody, Unannotated
 
 
 @pytest.mark.parametrize(
@@ -90,6 +90,14 @@ def test_a_machines_name_must_fit_into_the_identity_file() -> None:
 def test_a_machine_that_no_snapshot_can_hold_is_refused() -> None:
     with pytest.raises(BadOptions, match=r"Unannotated\.total is set but not annotated"):
         ServeOptions(data_dir=Path("n1"), machine=Unannotated)
+
+
+@pytest.mark.parametrize(
+    "classes", [{"machine": ClassBody}, {"machine": Counter, "further_machines": {"notes": ClassBody}}]
+)
+def test_a_class_whose_state_a_restart_would_lose_is_refused(classes) -> None:
+    with pytest.raises(BadOptions, match=r"careless\.py:\d+: ClassBody\.texts belongs to the class"):
+        ServeOptions(data_dir=Path("n1"), **classes)
 
 
 def test_a_class_that_is_not_a_state_machine_is_refused() -> None:
