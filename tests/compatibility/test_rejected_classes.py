@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.new_interpreters]
 RELEASE_0_6 = "47c6a5659c3b47c89d0fdad47cf674b349c1d0b1"
 
 NOTES = """
-from raftlog import Machine, command
+from raftlog import Machine, command, query
 
 class Notes(Machine):
     count: int = 0
@@ -40,7 +40,10 @@ CLASS_BODY = (
 )
 UNANNOTATED = (
     NOTES.format(declaration="", change="self.last = title"),
-    NOTES.format(declaration="last: str = ''", change="self.last = title"),
+    NOTES.format(
+        declaration="last: str = ''\n    @query\n    def latest(self) -> str: return self.last",
+        change="self.last = title",
+    ),
     "notes.py:10: Notes.last is set but not annotated",
 )
 
@@ -137,7 +140,17 @@ async def test_a_node_exits_before_the_level_rises_and_a_corrected_class_takes_o
         nodes.start(number, THIS_RELEASE)
         if number < 2:
             await nodes.until_level(earlier.level, must_serve=False)
+    if texts is UNANNOTATED:
+        # No snapshot can hold the old state, so the log is complete, and the operator approves its replay.
+        await until(
+            lambda: all("raftlog accept" in nodes.log(n) for n in range(3)),
+            TIMEOUT,
+            what="a request for approval",
+        )
+        THIS_RELEASE.raftlog("accept", "--yes", *nodes.flags)
     await nodes.until_level(THIS_RELEASE.level)
+    if texts is UNANNOTATED:
+        assert "door" in THIS_RELEASE.raftlog("call", "latest", *nodes.flags)
     assert save() == 3
 
     Path("more_notes.py").write_text(rejected)
