@@ -72,13 +72,13 @@ class Careful(Machine):
 
 def rejections(make):
     """Return the text of each violation up to its first comma, with the source line that the violation names."""
+    lines = []
     try:
         check_class(make)
     except MachineRefused as error:
-        found = re.findall(r"^(.+?):(\d+): (.*?),", str(error), re.MULTILINE)
-        assert len(found) == len(str(error).splitlines())
-        return {(text, linecache.getline(file, int(line)).strip()) for file, line, text in found}
-    return set()
+        lines = str(error).splitlines()
+    found = [re.match(r"(.+?):(\d+): (.*?),", line).groups() for line in lines]
+    return {(text, linecache.getline(file, int(line)).strip()) for file, line, text in found}
 
 
 def test_each_loss_is_reported_with_its_line():
@@ -333,7 +333,13 @@ def test_a_class_with_a_table_is_advised_to_annotate(define):
 
 
 def test_a_helper_of_init_may_set_a_setting(define):
-    members = "def __init__(self, limit=1):\n    super().__init__()\n    self._set(limit)\ndef _set(self, limit):\n    self.limit = limit"
+    members = """
+def __init__(self, limit=1):
+    super().__init__()
+    self._set(limit)
+def _set(self, limit):
+    self.limit = limit
+"""
     check_class(functools.partial(define("return self.limit", members, "KeyValue"), 5))
 
 
