@@ -43,10 +43,6 @@ class StateTraits:
         self.saves_every_attribute = saving is not None
         self.takes_over_changes = saving is not None and saving.by_name
         """Whether a takeover converts only what has changed since an earlier rehearsal."""
-        self.saving_advice = (
-            "store it in the database or topics" if has_files else "annotate it in the class body"
-        )
-        """How to get the value of an unsaved attribute into snapshots."""
         self.undoes_faults = rolls_back(unwrapped_class(machine))
         """Whether a command that raises leaves the whole state unchanged."""
         self.decodes_in_calls = bool(tables)
@@ -281,9 +277,10 @@ def check_whole_state(machine: StateMachine) -> None:
         raise MachineRefused(str(error)) from None
 
 
-def prepare_calls(machine: StateMachine) -> None:
+def prepare_calls(machine: StateMachine, *, only_restored: bool = False) -> None:
     """Let the write barrier adopt a state now, and not at the start of the next call. That takes time for each object."""
-    if (state := idle_state(inner := unwrapped_machine(machine))) is not None:
+    state = idle_state(inner := unwrapped_machine(machine))
+    if state is not None and (state.restored or not only_restored):
         state.settle(inner)
 
 

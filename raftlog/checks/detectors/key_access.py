@@ -3,6 +3,7 @@
 The containers are replaced by subclasses, which user code could notice. So only disposable states are watched.
 """
 
+import sys
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager, suppress
@@ -10,10 +11,12 @@ from contextvars import ContextVar
 from functools import cache, partial
 from itertools import takewhile
 from operator import eq
+from types import FrameType
 from typing import Any, Final
 
+from raftlog.machine import tracking
 from raftlog.machine.shard_key import has_shard_tag
-from raftlog.machine.state_kinds import access_to
+from raftlog.machine.state_kinds import access_to, prepare_calls
 from raftlog.machine.values.type_tree import is_table
 
 _ONE_KEY: Final = frozenset((
@@ -68,6 +71,7 @@ _current = ContextVar[KeyAccess | None]("key access", default=None)
 @contextmanager
 def watching_keys(machine: Any, names: Sequence[str]) -> Iterator[KeyAccess]:
     """Record how a block uses these attributes of a disposable state machine."""
+    prepare_calls(machine)  # which would otherwise replace the watched containers
     state = access_to(machine)
     live = state.live_values(names)
     for name in live:
@@ -147,9 +151,16 @@ def _watching_class(base: Any) -> Any:
 def _run(
     container: object, name: str, operation: Callable[..., Any], /, *arguments: Any, **options: Any
 ) -> Any:
-    if (access := _current.get()) is not None:
+    if (access := _current.get()) is not None and not _is_barrier(sys._getframe(1)):
         access.record(container, name, arguments, options)
     return _unrecorded(operation, *arguments, **options)  # an operation may be built from others
+
+
+def _is_barrier(caller: FrameType) -> bool:
+    """Return whether a commit or a rollback is using a container, and not the call's own code."""
+    if caller.f_globals is globals() and caller.f_back is not None:  # an operator
+        caller = caller.f_back
+    return str(caller.f_globals.get("__name__")).startswith(tracking.__name__)
 
 
 def _unrecorded(operation: Callable[..., Any], /, *arguments: Any, **options: Any) -> Any:

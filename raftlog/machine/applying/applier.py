@@ -47,7 +47,6 @@ from raftlog.machine.event import Emitted, Position
 from raftlog.machine.protocols import CheckpointAt, KeepsFiles
 from raftlog.machine.result import Result
 from raftlog.machine.saving.shared_file import SharedFile
-from raftlog.machine.saving.strategy import unsaved_attributes
 from raftlog.machine.saving.stream_format import FORMAT, MAGIC, SnapshotHead
 from raftlog.machine.seal import Seal
 from raftlog.machine.state_kinds import ReadTracker, access_to, for_other_threads
@@ -92,8 +91,6 @@ class Applier:
     """A running 64-bit hash of all entries, results and events so far. A mismatch means that a replica diverged."""
     _entry: Entry | None
     """The entry that is partly applied, if any."""
-    unsaved: Sequence[str]
-    """The attributes of the state machine that the last capture omitted; see `unsaved_attributes`."""
     may_have_diverged: bool
     """Whether the last entry hit a failure that may be local to this replica, such as a stack overflow.
 
@@ -175,7 +172,7 @@ class Applier:
         self._sealing = Sealing(self.class_versions, self._runner, self._clock, self.migrations)
         self._is_applying = False
         self.reset()
-        isolation.run(self._capture_machine)  # refuse a state that no snapshot can hold now, not after hours
+        isolation.run(self.machine.capture)  # refuse a state that no snapshot can hold now, not after hours
 
     def reset(self) -> None:
         """Return to the state before the first entry.
@@ -549,15 +546,7 @@ class Applier:
             seal=self.seal,
             deployment=self.gate.deployment,
         )
-        return StateView(head, self.tables.capture(), self._isolation.run(self._capture_machine))
-
-    def _capture_machine(self) -> object:
-        machine = self._runner.machine
-        view = machine.capture()
-        self.unsaved = unsaved_attributes(
-            machine, self.class_versions.initial_attributes.get(type(machine), {})
-        )
-        return view
+        return StateView(head, self.tables.capture(), self._isolation.run(self.machine.capture))
 
     def write(self, view: StateView) -> Iterator[bytes]:
         """Serialize a captured view as a snapshot stream. May run in another thread, concurrently with `apply`."""

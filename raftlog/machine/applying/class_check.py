@@ -23,6 +23,7 @@ from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.saving.attributes import attributes_of
 from raftlog.machine.saving.strategy import SNAPSHOT_METHODS, unsaved_attributes
 from raftlog.machine.serialization import MachineRefused
+from raftlog.machine.state_kinds import check_whole_state
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, state_annotations
 from raftlog.util.annotations import annotations_of
@@ -64,6 +65,18 @@ def check_class(make: Callable[[], StateMachine]) -> None:
         raise MachineRefused(
             "\n".join(f"{file}:{line}: {text}" for file, line, text in first_by_text.values())
         )
+    _check_declarations(code.machine)
+    check_whole_state(make())
+
+
+def _check_declarations(machine: type) -> None:
+    if getattr(machine, "_wants_partial_changes", False):
+        raise MachineRefused(
+            f"{machine.__name__} says atomic=False, but a command that raises never keeps its changes: remove the "
+            "option. To keep a change, such as a count of failed attempts, return a result instead of raising"
+        )
+    for name, why in vars(machine).get("_unsavable", {}).items():
+        raise MachineRefused(f"attribute '{name}' of {machine.__name__} {why}. Annotate a constant with ClassVar")
 
 
 class _ClassCode:

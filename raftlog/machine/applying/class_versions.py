@@ -20,7 +20,6 @@ from raftlog.machine.protocols import (
     MigratesInTransaction,
     SharesFiles,
 )
-from raftlog.machine.saving.attributes import attributes_of
 from raftlog.machine.saving.stream_format import FailedMigration
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_kinds import access_to, check_whole_state, is_atomic, manage, unwrapped_class
@@ -39,8 +38,6 @@ class ClassVersions:
         """Collect the classes. `make` creates an instance of the newest; instances keep their files in `folder`."""
         self.make = make
         self.folder = folder
-        self.initial_attributes: dict[type, Mapping[str, object]] = {}
-        """The attributes that a new instance of each class has."""
         newest = self._create(make)
         self._unused: StateMachine | None = newest  # kept for reuse, as `__init__` may be expensive
         self.name = newest.name
@@ -154,8 +151,6 @@ class ClassVersions:
         with watch_building(make):
             machine = make()
         manage(machine)
-        if getattr(type(machine), "_saving_bases", ()):
-            self.initial_attributes[type(machine)] = attributes_of(machine)
         if self.folder is not None and isinstance(machine, KeepsFiles):
             machine.use_scratch_folder(self.folder)
         return machine

@@ -200,7 +200,7 @@ def rebuild(
             _restore_machine(machine, class_version, iter((head.extension,)), machine.restore)
         elif not composed and versions.level < COMPOSES_STATE:
             missing = state.extension_names
-    prepare_calls(machine)
+    prepare_calls(machine, only_restored=True)
     origin = _origin_after(head.origin, class_versions.code, head.at.index)
     failed = head.failed_migration or class_versions.failed_migration(machine, versions.command_version)
     return RestoredState(

@@ -135,7 +135,7 @@ def test_an_abandoned_query_does_not_disturb_later_calls():
             self.count += 1
 
     machine = Stuck()
-    (thread := threading.Thread(target=machine.wait)).start()
+    (thread := threading.Thread(target=machine.query, args=[encode_call(Stuck.wait)])).start()
     began.wait()
     machine.begin_history(Context())
     assert copy.copy(machine).count == 2
