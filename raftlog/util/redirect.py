@@ -46,10 +46,10 @@ def redirect(builtin: Callable[..., Any], wrap: Callable[[Callable[..., Any]], C
         RuntimeError: this Python lays the function out in an unknown way. Nothing was changed.
     """
     assert type(builtin) is BuiltinFunctionType, f"{builtin!r} is not written in C"
-    fields = _Function.from_address(id(builtin) + object.__basicsize__)
+    fields = _Function.from_address(_address_of(builtin) + object.__basicsize__)
     if BuiltinFunctionType.__basicsize__ != object.__basicsize__ + ctypes.sizeof(
         _Function
-    ) or fields.owner != id(builtin.__self__):
+    ) or fields.owner != _address_of(builtin.__self__):
         raise RuntimeError(
             f"raftlog cannot redirect {builtin.__name__} on this Python: use a supported CPython"
         )
@@ -63,6 +63,11 @@ def redirect(builtin: Callable[..., Any], wrap: Callable[[Callable[..., Any]], C
     definition = _Definition(old.name, call, _TAKES_TUPLE_AND_DICT, old.doc)
     _keep_forever(owner)
     _keep_forever(definition)
-    pointer, address = ctypes.pointer(definition), id(owner)
+    pointer, address = ctypes.pointer(definition), _address_of(owner)
     # One statement without a call, so that no other thread runs between the three writes.
     fields.definition, fields.owner, fields.vectorcall = pointer, address, None
+
+
+def _address_of(value: object) -> int:
+    """Return an object's address. `id` will not do, because a check of determinism may have replaced it."""
+    return ctypes.c_size_t.from_buffer(ctypes.py_object(value)).value

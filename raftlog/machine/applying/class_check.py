@@ -76,7 +76,9 @@ def _check_declarations(machine: type) -> None:
             "option. To keep a change, such as a count of failed attempts, return a result instead of raising"
         )
     for name, why in vars(machine).get("_unsavable", {}).items():
-        raise MachineRefused(f"attribute '{name}' of {machine.__name__} {why}. Annotate a constant with ClassVar")
+        raise MachineRefused(
+            f"attribute '{name}' of {machine.__name__} {why}. Annotate a constant with ClassVar"
+        )
 
 
 class _ClassCode:

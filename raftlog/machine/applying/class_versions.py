@@ -20,10 +20,19 @@ from raftlog.machine.protocols import (
     MigratesInTransaction,
     SharesFiles,
 )
+from raftlog.machine.saving.attributes import attributes_of
 from raftlog.machine.saving.stream_format import FailedMigration
 from raftlog.machine.serialization import USER_ERRORS
-from raftlog.machine.state_kinds import access_to, check_whole_state, is_atomic, manage, unwrapped_class
+from raftlog.machine.state_kinds import (
+    access_to,
+    check_whole_state,
+    is_atomic,
+    manage,
+    unwrapped_class,
+    unwrapped_machine,
+)
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.tracking.value_tree import fill_defaults
 from raftlog.util.first_run import watch_building
 
 
@@ -69,8 +78,8 @@ class ClassVersions:
         _reach_version(machine, version)
         return machine
 
-    def as_restored(self, machine: StateMachine, version: int, level: int) -> StateMachine:
-        """Return what a restart at this feature level would make of a state, if the write barrier is to track it.
+    def as_restored(self, machine: StateMachine, version: int) -> StateMachine:
+        """Return what a restart would make of a state, if the write barrier is about to track that state.
 
         Replicas that have restarted at different times have lost different time zones, types and attributes.
         """
@@ -78,13 +87,14 @@ class ClassVersions:
         if getattr(cls, "_raftlog_plan", None) is None or is_atomic(cls) or isinstance(machine, KeepsFiles):
             return machine
         try:
-            return _copy_state(
-                machine, self._create(self._factories[self._factory_index(cls.version)][1]), version, level
-            )
+            restored = self._create(self._factories[self._factory_index(cls.version)][1])
+            _copy_state(machine, restored, version, COMMANDS_ARE_ATOMIC)
         except MemoryError:
             raise
         except USER_ERRORS:  # no snapshot can hold the state, so no replica has restored it
             return machine
+        fill_defaults(attributes_of(unwrapped_machine(restored)))
+        return restored
 
     def class_at(self, version: int) -> type[StateMachine]:
         """Return the class that runs at this command version."""
@@ -104,6 +114,7 @@ class ClassVersions:
         current = self._factory_index(type(machine).version)
         successors = [make for _, make in self._factories[current + 1 : self._factory_index(version) + 1]]
         migrated = machine
+        manage(machine, level)
 
         def migrate_from(old: StateMachine) -> None:
             nonlocal migrated

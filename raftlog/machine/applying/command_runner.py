@@ -48,7 +48,7 @@ from raftlog.machine.protocols import (
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.rollback import ROLLED_BACK, is_rolled_back
 from raftlog.machine.seal import SEAL, SEALED, Seal, SealChange, decode_seal_change
-from raftlog.machine.state_kinds import manage, run_hook, unwrapped_class
+from raftlog.machine.state_kinds import manage, prepare_calls, run_hook, unwrapped_class
 from raftlog.machine.state_machine import (
     MACHINE,
     MALFORMED_VERSION,
@@ -192,6 +192,9 @@ class CommandRunner:
         self.context.level = level
         self.mistyped = self._mistyped if JUDGES_FINAL_STATE <= level < COMMANDS_ARE_ATOMIC else None
         manage(self.machine, level)
+        prepare_calls(
+            self.machine
+        )  # now, because a query must not decide when a replica converts its initial values
         self.default_dicts = DefaultDicts.of(self.machine) if level < COMMANDS_ARE_ATOMIC else None
         if isinstance(self.machine, FollowsFeatureLevel):
             self.machine.reach_feature_level(level)

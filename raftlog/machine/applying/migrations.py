@@ -45,24 +45,22 @@ class Migrations:
             self._runner.seal = msgspec.structs.replace(seal, command_version=versions.command_version)
             versions = Versions(versions.level, self.versions.command_version)
         if self.versions.level < COMMANDS_ARE_ATOMIC <= versions.level:
-            self._start_from_restored_state(index)
+            self._start_from_restored_state(index, versions.level)
         previous, self.versions = self.versions, versions
         self._runner.set_level(versions.level)
         if versions.command_version != previous.command_version:
             self.migrate(index)
 
-    def _start_from_restored_state(self, index: Index) -> None:
+    def _start_from_restored_state(self, index: Index, level: int) -> None:
         """Give all replicas the state that a restart would give them. From now on, each commit keeps that so."""
-        runner, versions = self._runner, self.versions
+        runner = self._runner
         try:
-            machine = self._class_versions.as_restored(
-                runner.machine, versions.command_version, versions.level
-            )
+            machine = self._class_versions.as_restored(runner.machine, self.versions.command_version)
         except (MemoryError, LocalFailure, CallInterrupted) as error:
             runner.stopped = ApplyStopped(index, 0, f"{self._class_versions.name}.restore", error)
             raise runner.stopped from error
         if machine is not runner.machine:
-            runner.replace_machine(machine, versions.level)
+            runner.replace_machine(machine, level)
 
     def migrate(self, index: Index) -> None:
         """Migrate to the class of the versions in force, after the entry at `index`. Raises ApplyStopped."""

@@ -21,6 +21,7 @@ from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.stored_values.changes import Change, Kind
 from raftlog.machine.stored_values.places import Form, Place, decode_untyped, split_fields
+from raftlog.machine.tracking.state import level_of
 from raftlog.machine.values.codec import map_head
 from raftlog.machine.values.nodes import classes_of
 from raftlog.machine.values.type_tree import type_tree
@@ -59,7 +60,9 @@ def restore_repairing(
         machine.restore([content], version)
     except (ValueError, TypeError) as error:
         try:
-            repaired = Repair(saving, ChangedMeanings(names, newest, version)).of_attributes(content)
+            repaired = Repair(
+                saving, ChangedMeanings(names, newest, version), level_of(machine)
+            ).of_attributes(content)
         except (AnnotationChanged, ValueError):
             raise error from None
         machine.restore([repaired], version)
@@ -72,10 +75,12 @@ class Repair:
         self,
         saving: ClassState,
         meanings: ChangedMeanings,
+        level: int,
         shown: Callable[[object], str] = repr,
         report: Callable[[Change], None] = lambda change: None,
     ) -> None:
         self._saving, self._meanings, self._shown, self._report = saving, meanings, shown, report
+        self._level = level
         self._name = ""
 
     def of_attributes(self, content: bytes) -> bytes:
@@ -104,7 +109,7 @@ class Repair:
 
     def _decodes(self, data: Data) -> bool:
         try:
-            self._saving.decode(b"".join((map_head(1), _encode(self._name), data)))
+            self._saving.decode(b"".join((map_head(1), _encode(self._name), data)), self._level)
         except ValueError:
             return False
         return True

@@ -8,6 +8,7 @@ from typing import Any, get_origin
 
 import msgspec
 
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC
 from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.machine.atomic.value_codec import runs_user_code
 from raftlog.machine.code.stored_names import ITEMS, ChangedMeanings, StoredPlace
@@ -23,6 +24,7 @@ from raftlog.machine.stored_values.places import Place, decode_untyped
 from raftlog.machine.stored_values.varying_defaults import sample
 from raftlog.machine.taking_over.losses import WRITE_MIGRATION, Losses
 from raftlog.machine.taking_over.row_groups import RowGroup, patch_dict, restore_groups
+from raftlog.machine.tracking.value_tree import fill_defaults
 from raftlog.machine.values.codec import map_head
 from raftlog.machine.values.type_tree import type_tree
 from raftlog.util.text import describe_error
@@ -45,15 +47,17 @@ class AttributeTakeover:
         meanings: ChangedMeanings,
         losses: Losses,
         shown: Callable[[object], str],
+        level: int,
     ) -> None:
         assert cls._state is not None, "the class has attributes"
         self._cls, self._make, self._saving = cls, make, cls._state
+        self._level = level
         self._meanings, self._losses, self._shown = meanings, losses, shown
         types = self._saving.saved_types
         self._places = {name: Place(f"{cls.name}.{name}", type_tree(types[name])) for name in types}
         self._with_hooks = {name for name in types if runs_user_code(types[name])}
         self._finder = ChangeFinder(shown, self._report)
-        self._repair = Repair(self._saving, meanings, shown, losses.add)
+        self._repair = Repair(self._saving, meanings, level, shown, losses.add)
         self._filled: dict[str, None] = {}
         """The places in the value that is being compared which have got something other than a constant default."""
         self._groups: dict[str, tuple[list[RowGroup], Any]] = {}
@@ -89,6 +93,8 @@ class AttributeTakeover:
 
         def restore(value: Data) -> None:
             self._saving.restore(machine, (map_head(1), _encode(name), value))
+            if self._level >= COMMANDS_ARE_ATOMIC and name not in self._saving.table_names:
+                fill_defaults(getattr(machine, name, None))
 
         return self.with_repair(name, data, restore)
 
@@ -217,7 +223,10 @@ class AttributeTakeover:
     # -- comparing
 
     def _decode(self, name: str, data: Data) -> Any:
-        return self._saving.decode(b"".join((map_head(1), _encode(name), data)))[name]
+        value = self._saving.decode(b"".join((map_head(1), _encode(name), data)), self._level)[name]
+        if self._level >= COMMANDS_ARE_ATOMIC:
+            fill_defaults(value)
+        return value
 
     def _convert(self, name: str, data: Data) -> bytes:
         return self._saving.encode_value(name, self._decode(name, data))

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 import msgspec
 
 from raftlog.core.deployment import StoredNames
-from raftlog.core.versions import LEVEL
+from raftlog.core.versions import FIRST_RELEASE, LEVEL
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.code.stored_names import ChangedMeanings
@@ -103,7 +103,7 @@ class Takeover:
         self._applier = applier
         self._new_losses = partial(Losses, accepts_loss=accepts_loss, only_reads=only_reads)
         self._names = names
-        self._writer: tuple[int, StoredNames] | None = None
+        self._writer: tuple[int, StoredNames, int] | None = None
         """The class version and the names of the code that has written the last snapshot, if that has passed."""
         self.on_progress: Callable[[str, float], None] = lambda table, share: None
         """Gets the converted share of a table. It may raise LocalFailure to end the work."""
@@ -130,10 +130,15 @@ class Takeover:
     def _restore(self, pieces: Iterable[bytes | SharedFile], *, is_rehearsal: bool) -> TakenOver:
         applier, (head, is_composed, pieces) = self._applier, _peek(pieces)
         recorded = () if head.deployment is None else head.deployment.names
-        version, names = writer = head.machines[-1][1], recorded if self._names is None else self._names
+        level = (head.versions or FIRST_RELEASE).level
+        version, names, _ = writer = (
+            head.machines[-1][1],
+            recorded if self._names is None else self._names,
+            level,
+        )
         cls = unwrapped_class(applier.class_versions.class_at(version))
         if writer != self._writer:
-            applier.run_isolated(self._begin, cls, names, version)
+            applier.run_isolated(self._begin, cls, names, version, level)
         self._writer = writer
         with ExitStack() as on_failure:
             on_failure.callback(self.forget)
@@ -152,7 +157,7 @@ class Takeover:
             on_failure.pop_all()
         return TakenOver(state, self._losses.dropped, sorted(self._losses.affected_tables))
 
-    def _begin(self, cls: type[StateMachine], names: StoredNames, version: int) -> None:
+    def _begin(self, cls: type[StateMachine], names: StoredNames, version: int, level: int) -> None:
         """Prepare for the snapshots of another code."""
         versions = self._applier.class_versions
         self.forget()
@@ -161,7 +166,7 @@ class Takeover:
             self._losses.add(Change(Kind.REMOVED, f"the name {old} (its values are now {new})"))
         if cls._state is not None:
             make = versions.make if cls is versions.newest else cls
-            self._attributes = AttributeTakeover(cls, make, self._meanings, self._losses, self._shown)
+            self._attributes = AttributeTakeover(cls, make, self._meanings, self._losses, self._shown, level)
 
     def forget(self) -> None:
         """Free what the rehearsals have prepared."""

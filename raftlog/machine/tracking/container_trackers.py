@@ -16,6 +16,7 @@ from raftlog.machine.tracking.containers import (
     TrackedSet,
     plain_class,
 )
+from raftlog.machine.tracking.heaps import track_heaps
 from raftlog.machine.tracking.trackers import (
     NO_ENCODING,
     Tracker,
@@ -320,6 +321,7 @@ class ListTracker(ContainerTracker):
 
     def _create(self, content: Iterable[Any]) -> Any:
         if self._class is TrackedList:
+            track_heaps()
             list.extend(container := list.__new__(TrackedList), content)
             return container
         maxlen = self._prototype.maxlen if self.is_exclusive else getattr(content, "maxlen", None)
@@ -330,6 +332,7 @@ class ListTracker(ContainerTracker):
         contents = self._tracked_items(values, commit) or values
         if self._class is not TrackedList:
             return super()._track_all(contents, commit)
+        track_heaps()
         lists = list(map(list.__new__, repeat(TrackedList, len(values))))
         exhaust(map(list.extend, lists, contents))
         log = commit.log

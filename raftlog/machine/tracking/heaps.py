@@ -17,6 +17,8 @@ _is_redirected = False
 def track_heaps() -> None:
     """Let the functions of `heapq` run their Python versions on tracked lists, which leave the same order."""
     global _is_redirected  # noqa: PLW0603
+    if _is_redirected:
+        return
     with _once:
         if _is_redirected:
             return

@@ -35,6 +35,12 @@ def log_all_writes(cls: type) -> None:
     _intercept(cls, _before_any_write)
 
 
+@cache
+def forbid_writes(cls: type) -> None:
+    """Let no call give an attribute to an instance of a class, such as a subclass of a named tuple."""
+    _intercept(cls, _before_forbidden_write)
+
+
 def undo_attribute(target: object, name: str, old: Any) -> None:
     if old is not ABSENT:
         set_field(target, name, old)
@@ -82,3 +88,10 @@ def _before_stored_write(target: object, name: str, is_deletion: bool) -> None:
 def _before_any_write(target: object, name: str, is_deletion: bool) -> None:
     if (state := running.state) is not None:
         state.log.writes.append((undo_attribute, target, name, getattr(target, name, ABSENT)))
+
+
+def _before_forbidden_write(target: object, name: str, is_deletion: bool) -> None:
+    if running.state is not None:
+        raise TypeError(
+            f"{type(target).__name__}.{name} is no field, so a restart would lose it: annotate it as a field"
+        )

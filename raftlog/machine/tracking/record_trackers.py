@@ -11,13 +11,12 @@ from msgspec import inspect as shapes
 
 from raftlog.machine.atomic.unstored import assigned_by_hooks, is_cache, unstored_attributes
 from raftlog.machine.tracking.container_trackers import Change, NodeTracker
-from raftlog.machine.tracking.objects import log_all_writes, log_writes, undo_attribute
+from raftlog.machine.tracking.objects import forbid_writes, log_all_writes, log_writes, undo_attribute
 from raftlog.machine.tracking.trackers import NO_ENCODING, Tracker, Unstorable, exhaust
 from raftlog.machine.tracking.undo_log import ABSENT, UndoLog, Write
 from raftlog.machine.tracking.value_tree import HIDDEN_FIELDS, form_of, is_frozen
 from raftlog.machine.values.codec import run_init_hooks
 from raftlog.machine.values.nodes import ObjectType, classes_of
-from raftlog.machine.values.object_fields import has_own_init
 from raftlog.machine.values.ordered_sets import OrderedSet
 
 if TYPE_CHECKING:
@@ -50,9 +49,9 @@ class RecordTracker(NodeTracker):
         holds_nodes = any(each.has_nodes for each in self.parts)
         self._needs_guard = self._has_hook and (holds_nodes or not assigned_by_hooks(cls) <= self._name_set)
         self.has_nodes = not self._is_frozen or holds_nodes or self._needs_guard
-        self._may_have_extras = not issubclass(cls, tuple) and (
-            not self._is_frozen or self._has_hook or has_own_init(cls)
-        )
+        self._may_have_extras = bool(cls.__dictoffset__) or self._has_hook
+        if issubclass(cls, tuple) and cls.__dictoffset__:
+            forbid_writes(cls)
         self._put: Callable[[Any, str, Any], None] = (
             msgspec.structs.force_setattr if issubclass(cls, msgspec.Struct) else object.__setattr__
         )
@@ -299,7 +298,6 @@ class ModelTracker(RecordTracker):
         super().__init__(node, fields, derived)
         self._declared = tuple(name for name in fields if name not in HIDDEN_FIELDS)
         self._hidden = tuple(name for name in fields if name in HIDDEN_FIELDS)
-        self._may_have_extras = True
         # An attribute of a deprecated field would warn.
         declared, hidden = (
             _as_tuple_getter(itemgetter, self._declared),

@@ -197,7 +197,9 @@ class TrackedState:
                 )
         commit.collect(self.log.writes)
         typed = [name for name in changed if name in hints]
-        commit.count_references([before[name] for name in typed], [members[name] for name in typed], members)
+        commit.count_references(
+            [before.get(name) for name in typed], [members[name] for name in typed], members
+        )
         if self._shard is not None:
             self._check_keys(self._shard, members, before, commit)
         for name in changed:
@@ -305,7 +307,7 @@ class TrackedState:
         for name, trackers in self._nested_trackers.items():
             if (
                 is_unknown
-                or members[name] is not (self._members or {})[name]
+                or members.get(name) is not (self._members or {}).get(name)
                 or not written.isdisjoint(trackers)
             ):
                 versions[name] = versions.get(name, 0) + 1

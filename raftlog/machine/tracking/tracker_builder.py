@@ -25,7 +25,6 @@ from raftlog.machine.tracking.container_trackers import (
     TypedDictTracker,
 )
 from raftlog.machine.tracking.containers import TRACKED, empty_like, plain_class
-from raftlog.machine.tracking.heaps import track_heaps
 from raftlog.machine.tracking.record_trackers import HelperTracker, ModelTracker, RecordTracker
 from raftlog.machine.tracking.trackers import (
     ChoosingTracker,
@@ -81,7 +80,6 @@ class TrackerBuilder:
             case shapes.ListType() if type(prototype) is SortedList:
                 return SortedListTracker(node, self.build(node.item_type), prototype)
             case shapes.ListType():
-                track_heaps()
                 like = prototype if isinstance(prototype, deque) else []
                 return ListTracker(node, self.build(node.item_type), like, union)
             case shapes.SetType():
@@ -183,7 +181,6 @@ def _union_of(nodes: Sequence[shapes.Type]) -> shapes.Type:
 @cache
 def _json_tracker() -> Tracker:
     """Return the tracker of JSON values. Each depth has its own, so that no sequence of writes nests them too deep."""
-    track_heaps()
     node, scalars = JsonType(), {classes_of(each)[0]: LeafTracker(each) for each in _JSON_SCALARS}
     inner: Tracker = UnionTracker(MixedUnion(_JSON_SCALARS), scalars)
     for _ in range(2 * MAX_JSON_DEPTH):
@@ -232,7 +229,6 @@ def unchecked_tracker(helper_classes: Iterable[type], *, keeps_order: bool) -> U
 
     Without `keeps_order`, undoing a removal from a dict is quick, but leaves the key at the end.
     """
-    track_heaps()
     tracker, node = UncheckedTracker(), shapes.AnyType()
     dicts = DictTracker(node, tracker, tracker, {})
     dicts.keeps_order = keeps_order

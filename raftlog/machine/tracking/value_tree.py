@@ -140,25 +140,41 @@ def _path(step: tuple[Any, Any, Any]) -> str:
 
 def has_named_zone(value: Any) -> bool:
     """Return whether a value contains a `datetime` or `time` with a `ZoneInfo`. The value must have no cycle."""
-    # All values of one class and depth are handled together, which keeps the loops in C.
+    zones = (
+        map(attrgetter("tzinfo"), values)
+        for cls, values in _by_class(value)
+        if issubclass(cls, datetime | time)
+    )
+    return any(issubclass(cls, ZoneInfo) for each in zones for cls in set(map(type, each)))
+
+
+def fill_defaults(value: Any) -> None:
+    """Give the decoded objects in a value all their fields.
+
+    msgspec leaves a missing field to the default in the class body, and does not encode that field. A rollback assigns
+    all fields, so a query that one replica has undone would change the bytes of that replica's state.
+    """
+    for cls, values in _by_class(value):
+        for name in field_names(cls) if dataclasses.is_dataclass(cls) else ():
+            if hasattr(cls, name):
+                for each in values:
+                    object.__setattr__(each, name, getattr(each, name))
+
+
+def _by_class(value: Any) -> Iterator[tuple[type, list[Any]]]:
+    """Yield all values within a value, except scalars. Those of one class and depth come together, for speed."""
     level = [value]
     while level:
         classes, below = list(map(type, level)), list[Any]()
         for cls in set(classes) - SCALAR_TYPES:
-            values = list(compress(level, map(is_, classes, repeat(cls))))
-            if issubclass(cls, datetime | time):
-                if any(
-                    issubclass(each, ZoneInfo) for each in set(map(type, map(attrgetter("tzinfo"), values)))
-                ):
-                    return True
-            elif (form := form_of(cls)) is not None and form.names and not is_model(cls):
+            yield cls, (values := list(compress(level, map(is_, classes, repeat(cls)))))
+            if (form := form_of(cls)) is not None and form.names and not is_model(cls):
                 for name in form.names:
                     below += map(getattr, values, repeat(name), repeat(None))
             elif form is not None:
                 below += chain.from_iterable(map(form.parts, values))
                 below += chain.from_iterable(values if issubclass(cls, dict) else ())
         level = below
-    return False
 
 
 def estimate_size(value: Any) -> int:
