@@ -136,7 +136,10 @@ class Method(Generic[Direct, Wire, R_co]):
 
     @cached_property
     def _as_transaction(self) -> Callable[..., R_co]:
-        return as_transaction(lambda *args, **kwargs: (self.direct or self.function)(*args, **kwargs), self)
+        return as_transaction(self._run_directly, self)
+
+    def _run_directly(self, /, *args: Any, **kwargs: Any) -> R_co:
+        return (self.direct or self.function)(*args, **kwargs)
 
     def __call__(self, machine: object = None, /, *args: Direct.args, **kwargs: Direct.kwargs) -> R_co:
         """Run the method on a state machine, as `Base.add(self, 3)` does in a subclass.
@@ -203,7 +206,7 @@ def as_transaction(
 
     @wraps(original)
     def call(machine: object, /, *args: Any, **kwargs: Any) -> Any:
-        from raftlog.machine.tracking.plain_calls import call_directly
+        from raftlog.machine.applying.plain_calls import call_directly
 
         return call_directly(function, machine, args, kwargs, is_query=isinstance(method, QueryMethod))
 

@@ -266,7 +266,7 @@ def manage(machine: StateMachine, level: int | None = None) -> None:
 
 
 def check_whole_state(machine: StateMachine) -> None:
-    """Check a state that no command has built, as a commit would. Raises MachineRefused if a restore would change it."""
+    """Check a state that no command has built. Raises MachineRefused if a restore would change that state."""
     if (state := tracked_state(inner := unwrapped_machine(machine))) is None:
         return
     if problem := state.untrackable(inner):
@@ -278,7 +278,7 @@ def check_whole_state(machine: StateMachine) -> None:
 
 
 def prepare_calls(machine: StateMachine, *, only_restored: bool = False) -> None:
-    """Let the write barrier adopt a state now, and not at the start of the next call. That takes time for each object."""
+    """Let the write barrier adopt a state now, and not in the next call. That takes time for each object."""
     state = idle_state(inner := unwrapped_machine(machine))
     if state is not None and (state.restored or not only_restored):
         state.settle(inner)

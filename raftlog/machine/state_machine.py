@@ -420,8 +420,8 @@ class Context:
                 f"savepoints need feature level {COMMANDS_ARE_ATOMIC}, and the cluster is at {self.level}: upgrade all "
                 "its members"
                 if self.level < COMMANDS_ARE_ATOMIC
-                else "context.savepoint() works only within a command, and cannot roll back a state that the class saves "
-                "with its own capture, write and restore: check before you change that state"
+                else "context.savepoint() works only within a command, and cannot roll back a state that the class "
+                "saves with its own capture, write and restore: check before you change that state"
             )
         block: AbstractContextManager[None] = self._atomic_machine._raftlog_savepoint(self)
         return block

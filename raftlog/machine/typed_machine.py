@@ -236,15 +236,15 @@ class Machine(StateMachine):
             from raftlog.machine.atomic.wiring import make_atomic
 
             cls._raftlog_atomic = True
-            by_key = [name for name, hint in state_annotations(cls).items() if ByKey in marks_of(hint)]
             cls._state = cls._attributes = make_atomic(
-                cls, Machine, _state_hints(cls), methods.values(), by_key
+                cls, Machine, _state_hints(cls), methods.values(), _by_key(cls)
             )
             ignored = (STORE, *cls._attributes.table_names)
         else:
             cls._state = choose_state(cls, Machine, _state_hints, has_native_calls)
         cls._raftlog_plan = plan_for(cls, Machine, SNAPSHOT_METHODS, ignored)
-        if cls._raftlog_plan is not None:
+        if (plan := cls._raftlog_plan) is not None:
+            plan.keyed = [*plan.keyed, *filter(plan.hints.__contains__, _by_key(cls) if plan.hints else ())]
             _wrap_overrides(cls)
         if is_deferred:
             for name in ("_commands", "_queries", "checked_from"):
@@ -637,6 +637,13 @@ def state_annotations(cls: type[Machine]) -> dict[str, Any]:
         for name, hint in hints.items()
         if not _is_constant(cls, name, hint)
     }
+
+
+def _by_key(cls: type[Machine]) -> list[str]:
+    try:
+        return [name for name, hint in state_annotations(cls).items() if ByKey in marks_of(hint)]
+    except MachineRefused:  # a class that saves itself may have any annotations
+        return []
 
 
 def _has_tables(cls: type[Machine]) -> bool:

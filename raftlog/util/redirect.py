@@ -8,7 +8,7 @@ supported Python.
 import ctypes
 from collections.abc import Callable
 from types import BuiltinFunctionType, ModuleType
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 _TAKES_TUPLE_AND_DICT: Final = 0x1 | 0x2
 """`METH_VARARGS | METH_KEYWORDS`, with which a C function has the signature of `PyObject_Call`."""
@@ -17,7 +17,7 @@ _TAKES_TUPLE_AND_DICT: Final = 0x1 | 0x2
 class _Definition(ctypes.Structure):
     """`PyMethodDef`."""
 
-    _fields_ = (
+    _fields_: ClassVar[Any] = (
         ("name", ctypes.c_char_p), ("function", ctypes.c_void_p), ("flags", ctypes.c_int), ("doc", ctypes.c_char_p),
     )  # fmt: skip
 
@@ -25,10 +25,14 @@ class _Definition(ctypes.Structure):
 class _Function(ctypes.Structure):
     """`PyCFunctionObject`, after the header that all objects have."""
 
-    _fields_ = (
+    _fields_: ClassVar[Any] = (
         ("definition", ctypes.POINTER(_Definition)), ("owner", ctypes.c_void_p), ("module", ctypes.c_void_p),
         ("weak_references", ctypes.c_void_p), ("vectorcall", ctypes.c_void_p),
     )  # fmt: skip
+
+
+class _Owner(ModuleType):
+    """The `__self__` of a redirected function."""
 
 
 _new_function: Final = ctypes.PYFUNCTYPE(ctypes.py_object, *[ctypes.c_void_p] * 3)(
@@ -55,8 +59,8 @@ def redirect(builtin: Callable[..., Any], wrap: Callable[[Callable[..., Any]], C
         )
     old = fields.definition.contents
     original = _new_function(ctypes.addressof(old), fields.owner, fields.module)
-    # The new C function is `PyObject_Call`, which calls the owner. With a module as its owner, a function pickles by name.
-    owner = type("Redirection", (ModuleType,), {"__call__": staticmethod(wrap(original))})(
+    # The new C function is `PyObject_Call`, which calls the owner. A function of a module pickles by name.
+    owner = type("Redirection", (_Owner,), {"__call__": staticmethod(wrap(original))})(
         builtin.__module__ or ""
     )
     call = ctypes.cast(ctypes.pythonapi.PyObject_Call, ctypes.c_void_p)
@@ -66,6 +70,10 @@ def redirect(builtin: Callable[..., Any], wrap: Callable[[Callable[..., Any]], C
     pointer, address = ctypes.pointer(definition), _address_of(owner)
     # One statement without a call, so that no other thread runs between the three writes.
     fields.definition, fields.owner, fields.vectorcall = pointer, address, None
+
+
+def is_redirected(builtin: Callable[..., Any]) -> bool:
+    return isinstance(getattr(builtin, "__self__", None), _Owner)
 
 
 def _address_of(value: object) -> int:

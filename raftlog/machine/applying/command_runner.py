@@ -346,7 +346,7 @@ class CommandRunner:
             return self._call(hook, *args)
         discard_effects = self.context._savepoint()
         try:
-            return run_hook(self.machine, self.context, self._call, hook, *args)
+            return run_hook(self.machine, self.context, lambda: self._call(hook, *args))
         except BaseException:
             discard_effects()  # also in a class that answers for its state itself
             raise

@@ -22,10 +22,10 @@ from types import CellType, FunctionType, MethodType, ModuleType, SimpleNamespac
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-from raftlog.machine.atomic.unstored import MISSING, is_cache, read_slot, slots_of
 from raftlog.machine.values.models import is_model, is_of_pydantic
 from raftlog.machine.values.object_fields import field_names
 from raftlog.machine.values.ordered_sets import PLAIN, in_order
+from raftlog.machine.values.unstored import MISSING, is_cache, read_slot, slots_of
 
 _BY_EQUALITY: Final = frozenset((int, str, bytes, bool, type(None), object, dt.date, dt.timedelta, UUID))
 _BY_TEXT: Final = frozenset((float, Decimal, dt.datetime, dt.time))

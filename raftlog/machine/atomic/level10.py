@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from raftlog.machine.atomic.key_codec import KeyCodec
 from raftlog.machine.atomic.limits import ROW_OVERHEAD, TableLimitExceeded
-from raftlog.machine.atomic.references import find_unreachable
 from raftlog.machine.atomic.transaction import (
     ABSENT,
     Mode,
@@ -19,6 +18,7 @@ from raftlog.machine.atomic.transaction import (
     TableType,
     Transaction,
 )
+from raftlog.machine.values.references import find_unreachable
 
 _FIRST_ESTIMATE: Final = 4 << 10
 

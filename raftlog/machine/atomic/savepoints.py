@@ -18,13 +18,13 @@ from types import TracebackType
 from typing import Any, Final
 
 from raftlog.core.versions import HAS_SAVEPOINTS
-from raftlog.machine.atomic.object_image import ObjectImage
-from raftlog.machine.atomic.references import find_unreachable
 from raftlog.machine.atomic.store import STORE, Store
 from raftlog.machine.atomic.sweeping import RowState, SweepingTransaction
 from raftlog.machine.atomic.transaction import Mode, Row, Slot
 from raftlog.machine.saving.attributes import is_cached
 from raftlog.machine.state_machine import Context
+from raftlog.machine.tracking.object_image import ObjectImage
+from raftlog.machine.values.references import find_unreachable
 
 MIN_EXPOSED = 16
 """The number of exposed rows below which none is sealed. No result depends on this number."""

@@ -122,10 +122,10 @@ class Store:
                     _reject_new_attributes(machine, known)
                 if (
                     mode is Mode.COMMAND
-                    and running.state is not None
-                    and running.state is tracked_state(machine)
+                    and (state := tracked_state(machine)) is not None
+                    and running.state is state
                 ):
-                    running.state.prepare(machine)  # stored rows cannot be rolled back
+                    state.prepare(machine)  # stored rows cannot be rolled back
                 self._store(transaction, limit)
             return result
         finally:

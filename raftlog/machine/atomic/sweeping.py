@@ -21,10 +21,10 @@ from xxhash import xxh3_64_intdigest, xxh3_128_digest
 from raftlog.machine.atomic import limits, transaction
 from raftlog.machine.atomic.comparison import compare
 from raftlog.machine.atomic.limits import ROW_OVERHEAD, TableLimitExceeded
-from raftlog.machine.atomic.references import find_unreachable
 from raftlog.machine.atomic.transaction import ABSENT, Mode, OpenTable, Row, Slot, StoredTable, Transaction
-from raftlog.machine.atomic.unstored import large_attributes
 from raftlog.machine.atomic.value_codec import ValueCodec
+from raftlog.machine.values.references import find_unreachable
+from raftlog.machine.values.unstored import large_attributes
 
 _MAX_UNMEASURED: Final = 4
 """The number of rows that a command may use before they are measured. Most commands end sooner."""

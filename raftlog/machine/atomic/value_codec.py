@@ -9,7 +9,6 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect as shapes
 
-from raftlog.machine.atomic.unstored import check_unstored, unstored_finder, warn_of_changes
 from raftlog.machine.saving.attributes import stored_type
 from raftlog.machine.saving.plain_data import is_immutable
 from raftlog.machine.serialization import has_post_init, has_private_fields
@@ -23,6 +22,7 @@ from raftlog.machine.values.nodes import (
     walk_type,
 )
 from raftlog.machine.values.type_tree import is_native, type_tree
+from raftlog.machine.values.unstored import check_unstored, unstored_finder, warn_of_changes
 
 NO_ENCODING: Final = (TypeError, ValueError, OverflowError)
 _NIL: Final = msgspec.msgpack.encode(None)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain
 from types import GenericAlias
-from typing import Any, get_args, get_origin
+from typing import Any, cast, get_args, get_origin
 
 import msgspec
 
@@ -70,7 +70,7 @@ def choose_state(
         state = older = ComposedState(cls.__name__, own_hints, parts)
         if not state.is_native and has_native_calls():
             older = ComposedState(cls.__name__, own_hints, parts, only_native=True)
-        return _compose(cls, state, older)
+        return cast("ClassState | None", _compose(cls, state, older))
     if len(parts) > 1 or (own_hints and hasattr(cls, "write_shared")):
         raise MachineRefused(
             f"{cls.__name__} keeps its state in files, which cannot be saved together with anything else: serve "
@@ -136,8 +136,8 @@ class ComposedState(ClassState):
         """`parts` are the base classes with a `capture`, `write` and `restore` of their own.
 
         A class with an attribute that has no encoding must still load for old logs, so that attribute is only listed in
-        `unsavable`. With `only_native`, a set is saved as a sorted list, and other attributes are skipped unless msgspec
-        alone encodes them.
+        `unsavable`. With `only_native`, a set is saved as a sorted list, and other attributes are skipped unless
+        msgspec alone encodes them.
         """
         self.unsavable = {
             name: why for name, hint in hints.items() if (why := why_unsupported(saved_type(hint)))

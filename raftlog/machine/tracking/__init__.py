@@ -4,9 +4,10 @@
 - `plan`: which attributes of a class are tracked, and how.
 - `undo_log`: the writes of the running call.
 - `containers`, `objects`, `heaps`: make dicts, lists, sets, stored objects and `heapq` log their writes.
+- `adoption`: the containers and objects that belong to a state.
 - `commit`: checks what a command has written, and adopts its new values.
 - `trackers`, `container_trackers`, `record_trackers`: what a commit does for each annotated type.
 - `tracker_builder`: derives those trackers from an annotation.
 - `value_tree`: walks and copies values by their classes.
-- `plain_calls`: the same rules for a method that a unit test calls on a plain instance.
+- `object_image`: lets a savepoint restore the values that log no writes.
 """

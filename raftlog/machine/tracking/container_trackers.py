@@ -3,11 +3,12 @@
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain, compress, islice, repeat
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from msgspec import inspect as shapes
 from sortedcontainers import SortedDict, SortedList
 
+from raftlog.machine.tracking.adoption import Adoption, Guard
 from raftlog.machine.tracking.containers import (
     TRACKED,
     Tracked,
@@ -30,9 +31,6 @@ from raftlog.machine.tracking.undo_log import ABSENT, Write
 from raftlog.machine.values.codec import STATE, codec_of
 from raftlog.machine.values.object_fields import SCALAR_TYPES
 from raftlog.machine.values.ordered_sets import OrderedSet, in_order
-
-if TYPE_CHECKING:
-    from raftlog.machine.tracking.commit import Commit
 
 _SMALL_DICT: Final = 32
 """The size below which listing a dict's keys again is cheaper than keeping the list."""
@@ -59,11 +57,11 @@ class NodeTracker(Tracker):
         """Sum up a command's writes to a node."""
         raise NotImplementedError
 
-    def check(self, node: Any, change: Change, commit: "Commit") -> None:
+    def check(self, node: Any, change: Change, adoption: Adoption) -> None:
         """Adopt what a command has put into a node, through logged writes. Raises Unstorable."""
         raise NotImplementedError
 
-    def verify(self, value: Any, commit: "Commit") -> None:
+    def verify(self, value: Any, adoption: Adoption) -> None:
         """Check a rule for a whole value, after a change at any depth. Only for a tracker that sets a `Guard`."""
 
 
@@ -88,28 +86,28 @@ class ContainerTracker(NodeTracker):
         self._is_limited = has_length_limit(node)
         self._union = None if union is None else codec_of(union, STATE)
 
-    def adopt(self, value: Any, commit: "Commit") -> Any:
-        if isinstance(value, Tracked) and value._log is commit.log:
-            if value._tracker is self and commit.has_same_guard(value):
+    def adopt(self, value: Any, adoption: Adoption) -> Any:
+        if isinstance(value, Tracked) and value._log is adoption.log:
+            if value._tracker is self and adoption.has_same_guard(value):
                 return value
-            commit.retire(value)
+            adoption.gone[id(value)] = value
         if type(value) is not self._class._plain:
-            value = self._accept(value, commit)
-        outer = commit.guard
+            value = self._accept(value, adoption)
+        outer = adoption.guard
         if self._union is not None:
-            commit.open_guard(self)
+            adoption.guard = Guard(self, outer)
         try:
-            container = self.build(self._adopt_content(value, commit), commit)
+            container = self.build(self._adopt_content(value, adoption), adoption)
             if self._is_limited:
                 self._check_length(container)
             if self._union is not None:
                 container._guard.value = container
-                self.verify(container, commit)
+                self.verify(container, adoption)
         finally:
-            commit.guard = outer
+            adoption.guard = outer
         return container
 
-    def _accept(self, value: Any, commit: "Commit") -> Any:
+    def _accept(self, value: Any, adoption: Adoption) -> Any:
         """Return a value of another class as something with the same content. Raises Unstorable."""
         cls, own = plain_class(value), self._class._plain
         if cls is own or cls in self.accepted:
@@ -121,15 +119,15 @@ class ContainerTracker(NodeTracker):
                 f"would come back as a {self._class.__name__}, and not as this {cls.__name__}: store a "
                 f"{self._class.__name__}. Only an attribute keeps a special container, which __init__ must create"
             )
-        return self.convert(value, commit)
+        return self.convert(value, adoption)
 
-    def _adopt_content(self, value: Any, commit: "Commit") -> Iterable[Any]:
+    def _adopt_content(self, value: Any, adoption: Adoption) -> Iterable[Any]:
         raise NotImplementedError
 
-    def build(self, content: Iterable[Any], commit: "Commit") -> Any:
+    def build(self, content: Iterable[Any], adoption: Adoption) -> Any:
         """Return a tracked container with these items, or pairs of key and value."""
         container = self._create(content)
-        container._tracker, container._log, container._guard = self, commit.log, commit.guard
+        container._tracker, container._log, container._guard = self, adoption.log, adoption.guard
         return container
 
     def _create(self, content: Iterable[Any]) -> Any:
@@ -142,7 +140,7 @@ class ContainerTracker(NodeTracker):
         if node.max_length is not None and len(container) > node.max_length:
             raise Unstorable(f"must have at most {node.max_length} items, and has {len(container)}")
 
-    def verify(self, value: Any, commit: "Commit") -> None:
+    def verify(self, value: Any, adoption: Adoption) -> None:
         """Check that the whole container fits one alternative of its union."""
         assert self._union is not None, "only a union sets a guard on a container"
         try:
@@ -152,28 +150,28 @@ class ContainerTracker(NodeTracker):
         if restored != value and (self._union.encode(restored) != data or repr(restored) != repr(value)):
             raise Unstorable.of(value, f"it would come back as {restored!r:.200}. Convert the value")
 
-    def track_class(self, cls: type, values: list[Any], commit: "Commit") -> list[Any]:
+    def track_class(self, cls: type, values: list[Any], adoption: Adoption) -> list[Any]:
         if self._union is not None:
-            return super().track_class(cls, values, commit)
+            return super().track_class(cls, values, adoption)
         if cls is not self._class._plain and cls not in self.accepted:
             return values
-        return self._track_all(values, commit)
+        return self._track_all(values, adoption)
 
-    def _track_all(self, values: list[Any], commit: "Commit") -> list[Any]:
-        return [self.build(value, commit) for value in values]
+    def _track_all(self, values: list[Any], adoption: Adoption) -> list[Any]:
+        return [self.build(value, adoption) for value in values]
 
-    def _tracked_items(self, contents: list[Any], commit: "Commit") -> list[list[Any]] | None:
+    def _tracked_items(self, contents: list[Any], adoption: Adoption) -> list[list[Any]] | None:
         """Track the items of several restored containers together. Return their new items, or None for the old ones."""
         if not self.holds_nodes:
             return None
         items = list(chain.from_iterable(contents))
-        if (tracked := self.item.track_restored(items, commit)) is items:
+        if (tracked := self.item.track_restored(items, adoption)) is items:
             return None
         return list(map(list, map(islice, repeat(iter(tracked)), map(len, contents))))
 
 
 class DictTracker(ContainerTracker):
-    accepted = (dict, OrderedDict)
+    accepted: tuple[type, ...] = (dict, OrderedDict)
 
     def __init__(
         self, node: shapes.Type, key: Tracker, item: Tracker, prototype: Any, union: shapes.Type | None = None
@@ -186,20 +184,20 @@ class DictTracker(ContainerTracker):
         """Return the tracker of the value under a key. Raises Unstorable."""
         return self.item
 
-    def _adopt_content(self, value: Any, commit: "Commit") -> Iterable[Any]:
+    def _adopt_content(self, value: Any, adoption: Adoption) -> Iterable[Any]:
         if isinstance(item := self.item, UncheckedTracker) and item.adopters.keys().isdisjoint(
             map(type, value.values())
         ):
             return value  # type: ignore[no-any-return]
         return {
-            self._key.adopt_key(key, commit): self._adopt_item(key, each, commit)
+            self._key.adopt_key(key, adoption): self._adopt_item(key, each, adoption)
             for key, each in value.items()
         }
 
-    def _adopt_item(self, key: Any, value: Any, commit: "Commit") -> Any:
+    def _adopt_item(self, key: Any, value: Any, adoption: Adoption) -> Any:
         tracker = self.item_for(key)
         try:
-            return tracker.adopt(value, commit)
+            return tracker.adopt(value, adoption)
         except Unstorable as error:
             raise error.at(f"[{key!r:.60}]") from None
 
@@ -212,15 +210,15 @@ class DictTracker(ContainerTracker):
             if isinstance(prototype, defaultdict):
                 container.default_factory = prototype.default_factory
             elif isinstance(prototype, SortedDict):
-                vars(container).update(vars(SortedDict(prototype.key)))
+                vars(container).update(vars(cls._plain(prototype.key)))
             container._refill(content.items() if isinstance(content, dict) else content)
         container._order = None
         return container
 
-    def _track_all(self, values: list[Any], commit: "Commit") -> list[Any]:
-        items = self._tracked_items([value.values() for value in values], commit)
+    def _track_all(self, values: list[Any], adoption: Adoption) -> list[Any]:
+        items = self._tracked_items([value.values() for value in values], adoption)
         contents = values if items is None else map(zip, values, items)
-        return [self.build(content, commit) for content in contents]
+        return [self.build(content, adoption) for content in contents]
 
     def change_of(self, node: Any, writes: Sequence[Write]) -> Change:
         # The first write of a key has its old value. A key that was removed in between counts as new.
@@ -228,23 +226,23 @@ class DictTracker(ContainerTracker):
         inserted = {write[2]: write[2] for write in writes if write[3] is ABSENT}
         return Change([*old.values()], [*map(_get, repeat(node), old)], (old, inserted))
 
-    def check(self, node: Any, change: Change, commit: "Commit") -> None:
+    def check(self, node: Any, change: Change, adoption: Adoption) -> None:
         old, inserted = change.detail
         replaced = {}
         for key in reversed(old):
             if (value := _get(node, key, ABSENT)) is ABSENT:
                 continue
             if inserted and (stored := inserted.get(key, ABSENT)) is not ABSENT:
-                if (adopted := self._key.adopt_key(stored, commit)) is not stored:
+                if (adopted := self._key.adopt_key(stored, adoption)) is not stored:
                     replaced[key] = adopted
-            if value is not old[key] and (adopted := self._adopt_item(key, value, commit)) is not value:
+            if value is not old[key] and (adopted := self._adopt_item(key, value, adoption)) is not value:
                 node[key] = adopted
         if replaced:
             _replace_keys(node, replaced)
         if self._is_limited:
             self._check_length(node)
         if node._order is not None and (len(node) < _SMALL_DICT or len(node._order) > 2 * len(node)):
-            commit.forget_order(node)
+            adoption.stale_orders.append(node)
 
 
 def _replace_keys(node: Any, replaced: dict[Any, Any]) -> None:
@@ -284,21 +282,21 @@ class TypedDictTracker(DictTracker):
             if not dict.__contains__(container, key):
                 raise Unstorable(f"lacks the required key {key!r}: set it, or declare it as NotRequired")
 
-    def _track_all(self, values: list[Any], commit: "Commit") -> list[Any]:
+    def _track_all(self, values: list[Any], adoption: Adoption) -> list[Any]:
         for key, tracker in self._fields.items():
             holders = [value for value in values if key in value] if tracker.has_nodes else []
             column = [value[key] for value in holders]
-            exhaust(map(dict.__setitem__, holders, repeat(key), tracker.track_restored(column, commit)))
-        return [self.build(value, commit) for value in values]
+            exhaust(map(dict.__setitem__, holders, repeat(key), tracker.track_restored(column, adoption)))
+        return [self.build(value, adoption) for value in values]
 
 
 class ListTracker(ContainerTracker):
     """A list or a deque."""
 
-    accepted = (list, tuple)
+    accepted: tuple[type, ...] = (list, tuple)
 
-    def _accept(self, value: Any, commit: "Commit") -> Any:
-        return self._fitting(super()._accept(value, commit))
+    def _accept(self, value: Any, adoption: Adoption) -> Any:
+        return self._fitting(super()._accept(value, adoption))
 
     def _fitting(self, value: Any) -> Any:
         limit, own = getattr(self._prototype, "maxlen", None), getattr(value, "maxlen", None)
@@ -310,14 +308,14 @@ class ListTracker(ContainerTracker):
             )
         return value
 
-    def _adopt_content(self, value: Any, commit: "Commit") -> Iterable[Any]:
+    def _adopt_content(self, value: Any, adoption: Adoption) -> Iterable[Any]:
         if type(value) is deque:
             self._fitting(value)
         if isinstance(item := self.item, UncheckedTracker) and item.adopters.keys().isdisjoint(
             map(type, value)
         ):
             return value  # type: ignore[no-any-return]
-        return adopt_items(repeat(item), value, commit)
+        return adopt_items(repeat(item), value, adoption)
 
     def _create(self, content: Iterable[Any]) -> Any:
         if self._class is TrackedList:
@@ -328,14 +326,14 @@ class ListTracker(ContainerTracker):
         deque.__init__(queue := deque.__new__(self._class), content, maxlen)
         return queue
 
-    def _track_all(self, values: list[Any], commit: "Commit") -> list[Any]:
-        contents = self._tracked_items(values, commit) or values
+    def _track_all(self, values: list[Any], adoption: Adoption) -> list[Any]:
+        contents = self._tracked_items(values, adoption) or values
         if self._class is not TrackedList:
-            return super()._track_all(contents, commit)
+            return super()._track_all(contents, adoption)
         track_heaps()
         lists = list(map(list.__new__, repeat(TrackedList, len(values))))
         exhaust(map(list.extend, lists, contents))
-        log = commit.log
+        log = adoption.log
         for each in lists:
             each._tracker, each._log, each._guard = self, log, None
         return lists
@@ -345,18 +343,18 @@ class ListTracker(ContainerTracker):
         removed, added = ([item for write in splices for item in write[side]] for side in (3, 4))
         return Change(removed, added, writes)
 
-    def check(self, node: Any, change: Change, commit: "Commit") -> None:
+    def check(self, node: Any, change: Change, adoption: Adoption) -> None:
         item = self.item
-        for at in self._positions(node, change, commit):
+        for at in self._positions(node, change, adoption):
             try:
-                if (adopted := item.adopt(value := node[at], commit)) is not value:
+                if (adopted := item.adopt(value := node[at], adoption)) is not value:
                     node[at] = adopted
             except Unstorable as error:
                 raise error.at(f"[{at}]") from None
         if self._is_limited:
             self._check_length(node)
 
-    def _positions(self, node: Any, change: Change, commit: "Commit") -> Iterable[int]:
+    def _positions(self, node: Any, change: Change, adoption: Adoption) -> Iterable[int]:
         """Return the present positions of the items that a command has added."""
         writes: Sequence[Write] = change.detail
         if len(writes) == 1:
@@ -370,7 +368,7 @@ class ListTracker(ContainerTracker):
             for at, value in enumerate(() if old is new else new, start):
                 if id(value) not in found:
                     continue
-                if type(value) in SCALAR_TYPES and commit.fits(self.item, value):
+                if type(value) in SCALAR_TYPES and self.item.fits(value, adoption):
                     del found[id(value)]
                     continue
                 found[id(value)].update(
@@ -382,17 +380,17 @@ class ListTracker(ContainerTracker):
 
 
 class SetTracker(ContainerTracker):
-    accepted = (set, OrderedSet, frozenset)
+    accepted: tuple[type, ...] = (set, OrderedSet, frozenset)
 
-    def _accept(self, value: Any, commit: "Commit") -> Any:
-        return value if isinstance(value, set | frozenset) else super()._accept(value, commit)
+    def _accept(self, value: Any, adoption: Adoption) -> Any:
+        return value if isinstance(value, set | frozenset) else super()._accept(value, adoption)
 
-    def _adopt_content(self, value: Any, commit: "Commit") -> Iterable[Any]:
+    def _adopt_content(self, value: Any, adoption: Adoption) -> Iterable[Any]:
         try:
-            return [self.item.adopt_key(member, commit) for member in set(value)]
+            return [self.item.adopt_key(member, adoption) for member in set(value)]
         except Unstorable:
             for member in in_order(set(value)):  # report the same member on every replica
-                self.item.adopt_key(member, commit)
+                self.item.adopt_key(member, adoption)
             raise
 
     def _create(self, content: Iterable[Any]) -> Any:
@@ -402,11 +400,11 @@ class SetTracker(ContainerTracker):
     def change_of(self, node: Any, writes: Sequence[Write]) -> Change:
         return Change((), (), {write[2]: write[2] for write in writes if write[0] is set.discard})
 
-    def check(self, node: Any, change: Change, commit: "Commit") -> None:
+    def check(self, node: Any, change: Change, adoption: Adoption) -> None:
         for member in change.detail.values():
             if (
                 set.__contains__(node, member)
-                and (adopted := self.item.adopt_key(member, commit)) is not member
+                and (adopted := self.item.adopt_key(member, adoption)) is not member
             ):
                 node.discard(member)
                 node.add(adopted)
@@ -417,10 +415,10 @@ class SetTracker(ContainerTracker):
 class SortedListTracker(ContainerTracker):
     """A `SortedList` of immutable items."""
 
-    accepted = (list, tuple)
+    accepted: tuple[type, ...] = (list, tuple)
 
-    def _adopt_content(self, value: Any, commit: "Commit") -> Iterable[Any]:
-        return adopt_items(repeat(self.item), value, commit) if self.is_exclusive else value
+    def _adopt_content(self, value: Any, adoption: Adoption) -> Iterable[Any]:
+        return adopt_items(repeat(self.item), value, adoption) if self.is_exclusive else value
 
     def _create(self, content: Iterable[Any]) -> Any:
         vars(container := object.__new__(self._class)).update(vars(SortedList(content)))
@@ -429,11 +427,11 @@ class SortedListTracker(ContainerTracker):
     def change_of(self, node: Any, writes: Sequence[Write]) -> Change:
         return Change((), (), [write[2] for write in writes if len(write) == 4])
 
-    def check(self, node: Any, change: Change, commit: "Commit") -> None:
+    def check(self, node: Any, change: Change, adoption: Adoption) -> None:
         for value in change.detail if self.is_exclusive else ():
             start, stop = node.bisect_left(value), node.bisect_right(value)
-            if start < stop and not commit.fits(self.item, value):
-                adopted = [self.item.adopt_key(each, commit) for each in node[start:stop]]
+            if start < stop and not self.item.fits(value, adoption):
+                adopted = [self.item.adopt_key(each, adoption) for each in node[start:stop]]
                 del node[start:stop]
                 node.update(adopted)
         if self._is_limited:

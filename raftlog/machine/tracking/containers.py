@@ -13,7 +13,7 @@ from typing import Any, ClassVar, Final
 
 import sortedcontainers
 
-from raftlog.machine.tracking.undo_log import ABSENT, UndoLog
+from raftlog.machine.tracking.undo_log import ABSENT, CLOSED, UndoLog
 from raftlog.machine.values.ordered_sets import OrderedSet
 
 _SLOTS: Final = ("_guard", "_log", "_tracker")
@@ -39,6 +39,10 @@ class Tracked:
     def __new__(cls, /, *args: Any, **kwargs: Any) -> Any:
         # `dataclasses.asdict` and several operators call `type(container)(...)`.
         return cls._plain(*args, **kwargs)
+
+    def _release(self: Any) -> None:
+        """Stop logging, because the container has left its state."""
+        self._log, self._guard = CLOSED, None
 
 
 # -- dicts
@@ -147,18 +151,18 @@ def _undo_move(node: Any, key: Any, old: Any, order: list[Any]) -> None:
     node._order = order
 
 
-class TrackedDict(TrackedMapping, dict[Any, Any]):  # type: ignore[misc]
+class TrackedDict(TrackedMapping, dict[Any, Any]):
     __slots__ = (*_SLOTS, "_order")
-    _plain = dict
+    _plain: ClassVar[Any] = dict
 
 
-class TrackedCounter(collections.Counter[Any], TrackedDict):  # type: ignore[misc]
+class TrackedCounter(collections.Counter[Any], TrackedDict):
     """`Counter` comes first, because its methods write through `super()`."""
 
     _plain = collections.Counter
 
 
-class TrackedDefaultDict(TrackedMapping, collections.defaultdict[Any, Any]):  # type: ignore[misc]
+class TrackedDefaultDict(TrackedMapping, collections.defaultdict[Any, Any]):
     __slots__ = (*_SLOTS, "_order")
     _plain = collections.defaultdict
 
@@ -190,7 +194,7 @@ class _SpecialMapping(TrackedMapping):
             self._put(key, value)
 
 
-class TrackedOrderedDict(_SpecialMapping, collections.OrderedDict[Any, Any]):  # type: ignore[misc]
+class TrackedOrderedDict(_SpecialMapping, collections.OrderedDict[Any, Any]):
     __slots__ = (*_SLOTS, "_order")
     _plain = collections.OrderedDict
     _put = collections.OrderedDict.__setitem__
@@ -215,7 +219,7 @@ class TrackedOrderedDict(_SpecialMapping, collections.OrderedDict[Any, Any]):  #
         super().move_to_end(key, last)
 
 
-class TrackedSortedDict(_SpecialMapping, sortedcontainers.SortedDict):  # type: ignore[misc, type-arg]
+class TrackedSortedDict(_SpecialMapping, sortedcontainers.SortedDict):  # type: ignore[type-arg]
     _plain = sortedcontainers.SortedDict
     _put = sortedcontainers.SortedDict.__setitem__
     _delete = sortedcontainers.SortedDict.__delitem__
@@ -257,7 +261,8 @@ class TrackedSequence(Tracked):
         try:
             at = self.index(value)
         except ValueError:
-            return self._plain().remove(value)  # type: ignore[no-any-return]
+            self._plain().remove(value)  # raises the base's own error
+            raise
         self._splice(at, at + 1, [])
 
     def clear(self: Any) -> None:
@@ -284,14 +289,14 @@ def undo_splice(node: Any, start: int, old: list[Any], new: list[Any], length: i
     node._replace(start, start + len(old) + len(node) - length, old)
 
 
-class TrackedList(TrackedSequence, list[Any]):  # type: ignore[misc]
+class TrackedList(TrackedSequence, list[Any]):
     __slots__ = _SLOTS
     _plain = list
 
     def _range(self, start: int, stop: int) -> list[Any]:
         return self[start:stop]
 
-    def _replace(self, start: int, stop: int, new: list[Any]) -> None:  # type: ignore[override]
+    def _replace(self, start: int, stop: int, new: list[Any]) -> None:
         list.__setitem__(self, slice(start, stop), new)
 
     def append(self, value: Any, /) -> None:
@@ -345,7 +350,7 @@ class TrackedList(TrackedSequence, list[Any]):  # type: ignore[misc]
 _deque: Final = collections.deque
 
 
-class TrackedDeque(TrackedSequence, collections.deque[Any]):  # type: ignore[misc]
+class TrackedDeque(TrackedSequence, collections.deque[Any]):
     """A change in the middle is logged as a change of all items up to the nearer end."""
 
     __slots__ = _SLOTS
@@ -356,7 +361,7 @@ class TrackedDeque(TrackedSequence, collections.deque[Any]):  # type: ignore[mis
             return [self[start]]
         return list(islice(self, stop)) if start == 0 else list(islice(reversed(self), stop - start))[::-1]
 
-    def _replace(self, start: int, stop: int, new: list[Any]) -> None:  # type: ignore[override]
+    def _replace(self, start: int, stop: int, new: list[Any]) -> None:
         if stop - start == len(new) == 1:
             _deque.__setitem__(self, start, new[0])
         elif stop == len(self):
@@ -403,7 +408,7 @@ class TrackedDeque(TrackedSequence, collections.deque[Any]):  # type: ignore[mis
         start = slice(at, None).indices(len(self))[0]
         self._splice(start, start, [value])
 
-    def pop(self) -> Any:  # type: ignore[override]
+    def pop(self) -> Any:
         return self._pop_at(len(self) - 1)
 
     def popleft(self) -> Any:
@@ -425,11 +430,11 @@ class TrackedDeque(TrackedSequence, collections.deque[Any]):  # type: ignore[mis
             for _ in range(len(self) - steps):
                 self.append(self.popleft())
 
-    def __setitem__(self, at: Any, value: Any) -> None:  # type: ignore[override]
+    def __setitem__(self, at: Any, value: Any) -> None:
         at = self._position(at)
         self._splice(at, at + 1, [value])
 
-    def __delitem__(self, at: Any) -> None:  # type: ignore[override]
+    def __delitem__(self, at: Any) -> None:
         at = self._position(at)
         self._splice(at, at + 1, [])
 
@@ -440,7 +445,7 @@ class TrackedDeque(TrackedSequence, collections.deque[Any]):  # type: ignore[mis
 # -- containers whose order follows from their members
 
 
-class TrackedSet(Tracked, OrderedSet[Any]):  # type: ignore[misc]
+class TrackedSet(Tracked, OrderedSet[Any]):
     __slots__ = _SLOTS
     _plain = OrderedSet
 
@@ -527,7 +532,7 @@ def stored_member(members: Any, value: Any) -> Any:
 _SortedList: Final[Any] = sortedcontainers.SortedList
 
 
-class TrackedSortedList(Tracked, sortedcontainers.SortedList[Any]):  # type: ignore[misc]
+class TrackedSortedList(Tracked, sortedcontainers.SortedList[Any]):
     """All other writes of the base call these methods."""
 
     _plain = sortedcontainers.SortedList

@@ -4,30 +4,25 @@ import builtins
 import heapq
 import threading
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from types import BuiltinFunctionType
 from typing import Any
 
 from raftlog.machine.tracking.containers import TrackedList
 
 _once = threading.Lock()
-_is_redirected = False
 
 
+@cache
 def track_heaps() -> None:
     """Let the functions of `heapq` run their Python versions on tracked lists, which leave the same order."""
-    global _is_redirected  # noqa: PLW0603
-    if _is_redirected:
-        return
-    with _once:
-        if _is_redirected:
-            return
-        from raftlog.util.redirect import redirect
+    from raftlog.util.redirect import is_redirected, redirect
 
+    with _once:
         for name, in_python in _python_functions().items():
-            if type(function := getattr(heapq, name, None)) is BuiltinFunctionType:
+            function = getattr(heapq, name, None)
+            if type(function) is BuiltinFunctionType and not is_redirected(function):
                 redirect(function, partial(_choosing, in_python))
-        _is_redirected = True
 
 
 def _choosing(in_python: Callable[..., Any], in_c: Callable[..., Any]) -> Callable[..., Any]:

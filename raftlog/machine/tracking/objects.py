@@ -77,12 +77,12 @@ def _intercept(cls: Any, before: Callable[[object, str, bool], None]) -> None:
 def _before_stored_write(target: object, name: str, is_deletion: bool) -> None:
     if (state := running.state) is None:
         for reference in _plain_states:
-            if (state := reference()) is not None and id(target) in state.objects:
+            if (state := reference()) is not None and id(target) in state.nodes.objects:
                 break
         else:
             return
-    if id(target) in state.objects:
-        state.tracker_of(target).log_write(state.log, target, name, is_deletion)
+    if id(target) in state.nodes.objects:
+        state.nodes.tracker_of(target).log_write(state.log, target, name, is_deletion)
 
 
 def _before_any_write(target: object, name: str, is_deletion: bool) -> None:

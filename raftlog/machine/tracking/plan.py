@@ -7,15 +7,16 @@ from typing import Any, Final, get_origin
 from msgspec import inspect as shapes
 
 from raftlog.machine import inheritance
+from raftlog.machine.tracking.record_trackers import HelperTracker
 from raftlog.machine.tracking.tracker_builder import TrackerBuilder, unchecked_tracker
-from raftlog.machine.tracking.trackers import Tracker
+from raftlog.machine.tracking.trackers import Tracker, UncheckedTracker
 from raftlog.machine.values.type_tree import type_tree
 
 HELPER_CLASSES: Final = "_helper_classes"
 """The class attribute by which a ready-made class that saves itself lets the calls of its subclasses be rolled back.
 
-It lists the classes of the objects that the class changes in place. The rest of its state must be in dicts, lists, sets,
-deques and `SortedList`s, and no result may depend on the order of a dict.
+It lists the classes of the objects that the class changes in place. The rest of its state must be in dicts, lists,
+sets, deques and `SortedList`s, and no result may depend on the order of a dict.
 """
 
 
@@ -33,6 +34,8 @@ class Plan:
         self._bases = bases
         self.ignored = frozenset(ignored)
         """The members that something else rolls back, such as tables."""
+        self.keyed: Sequence[str] = getattr(cls, "_keyed_state", ())
+        """The attributes whose keys must belong to the shard."""
         self.is_complete = is_complete
         """Whether the class has no state that it saves with its own code. Only then is any other member a mistake."""
         self.slots = tuple(
@@ -62,11 +65,9 @@ class Plan:
         return dict.fromkeys(vars(probe), unchecked_tracker(helpers, keeps_order=False))
 
     @cached_property
-    def keyed(self) -> Sequence[str]:
-        """The attributes whose keys must belong to the shard."""
-        from raftlog.machine.split_risks import keyed_attributes
-
-        return [name for name in keyed_attributes(self._class) if name not in self.ignored]
+    def helpers(self) -> HelperTracker:
+        """The tracker of the objects in the attributes of the ready-made bases."""
+        return HelperTracker(next(iter(self.base_trackers.values()), UncheckedTracker()))
 
 
 def plan_for(cls: Any, root: type, snapshot_methods: Sequence[str], ignored: Collection[str]) -> Plan | None:

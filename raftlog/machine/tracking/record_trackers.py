@@ -1,15 +1,16 @@
 """The trackers of objects with fields: dataclasses, structs, attrs classes, named tuples and pydantic's models."""
 
+import copy
 from collections.abc import Callable, Mapping, Sequence
 from itertools import repeat
 from operator import attrgetter, is_, itemgetter
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from msgspec import NODEFAULT, UNSET
 from msgspec import inspect as shapes
 
-from raftlog.machine.atomic.unstored import assigned_by_hooks, is_cache, unstored_attributes
+from raftlog.machine.tracking.adoption import Adoption, Guard
 from raftlog.machine.tracking.container_trackers import Change, NodeTracker
 from raftlog.machine.tracking.objects import forbid_writes, log_all_writes, log_writes, undo_attribute
 from raftlog.machine.tracking.trackers import NO_ENCODING, Tracker, Unstorable, exhaust
@@ -18,9 +19,7 @@ from raftlog.machine.tracking.value_tree import HIDDEN_FIELDS, form_of, is_froze
 from raftlog.machine.values.codec import run_init_hooks
 from raftlog.machine.values.nodes import ObjectType, classes_of
 from raftlog.machine.values.ordered_sets import OrderedSet
-
-if TYPE_CHECKING:
-    from raftlog.machine.tracking.commit import Commit
+from raftlog.machine.values.unstored import assigned_by_hooks, is_cache, unstored_attributes
 
 _HOOK_REMEDY: Final = (
     "let __post_init__ leave a finished object as it is, and compute derived values in properties"
@@ -65,32 +64,32 @@ class RecordTracker(NodeTracker):
 
     # -- new objects
 
-    def adopt(self, value: Any, commit: "Commit") -> Any:
+    def adopt(self, value: Any, adoption: Adoption) -> Any:
         if type(value) is not self._class:
             if isinstance(value, self._class):
                 raise Unstorable.of(
                     value, f"it would come back as {self._class.__name__}: annotate a union of both classes"
                 )
-            value = self.convert(value, commit)
-        elif id(value) in commit.objects:
-            if commit.state.tracker_of(value) is self and commit.has_same_guard(value):
+            value = self.convert(value, adoption)
+        elif id(value) in adoption.nodes.objects:
+            if adoption.nodes.tracker_of(value) is self and adoption.has_same_guard(value):
                 return value
-            commit.retire(value)
-        outer = commit.guard
+            adoption.gone[id(value)] = value
+        outer = adoption.guard
         if self._needs_guard:
-            commit.open_guard(self)
+            adoption.guard = Guard(self, outer)
         try:
-            return self._adopt_new(value, commit)
+            return self._adopt_new(value, adoption)
         finally:
-            commit.guard = outer
+            adoption.guard = outer
 
-    def _adopt_new(self, value: Any, commit: "Commit") -> Any:
+    def _adopt_new(self, value: Any, adoption: Adoption) -> Any:
         try:
             given = self.read(value)
         except (AttributeError, KeyError) as error:
             missing = getattr(error, "name", None) or error.args[0]
             raise Unstorable("has no value: pass every field to the constructor", f".{missing}") from None
-        fields = list(map(self._adopt_field, self._names, self.parts, given, repeat(commit)))
+        fields = list(map(self._adopt_field, self._names, self.parts, given, repeat(adoption)))
         extras = self._extras_of(value) if self._may_have_extras else {}
         if extras and not self._has_hook:
             raise self._no_field(next(iter(extras)))
@@ -104,27 +103,27 @@ class RecordTracker(NodeTracker):
         record = self._build(value, fields)
         if not self._is_frozen:
             log_writes(self._class)
-            commit.register(record, self)
-        if self._needs_guard and commit.guard is not None:
-            commit.guard.value = record
+            adoption.nodes.add(record, self, adoption.guard)
+        if self._needs_guard and adoption.guard is not None:
+            adoption.guard.value = record
         if self._has_hook:
-            self._run_hooks(record, extras, commit)
+            self._run_hooks(record, extras, adoption)
         return record
 
-    def _adopt_field(self, name: str, tracker: Tracker, value: Any, commit: "Commit") -> Any:
+    def _adopt_field(self, name: str, tracker: Tracker, value: Any, adoption: Adoption) -> Any:
         try:
-            return tracker.adopt(value, commit)
+            return tracker.adopt(value, adoption)
         except Unstorable as error:
             # A restore accepts a default that the annotation forbids, as in `count: int = None`.
             default = self._defaults.get(name, NODEFAULT)
             if default is not NODEFAULT and type(value) is type(default) and value == default:
                 if form_of(type(default)) is None:
                     return default
-            if value is None and self._restores_none(commit):
+            if value is None and self._restores_none(adoption):
                 return None
             raise error.at(f".{name}") from None
 
-    def _restores_none(self, commit: "Commit") -> bool:
+    def _restores_none(self, adoption: Adoption) -> bool:
         return False
 
     def _is_complete(self, value: Any) -> bool:
@@ -134,7 +133,7 @@ class RecordTracker(NodeTracker):
     def _build(self, original: Any, fields: Sequence[Any]) -> Any:
         if isinstance(original, tuple):
             return self._class._make(fields)
-        record = original.__copy__() if isinstance(original, msgspec.Struct) else object.__new__(self._class)
+        record = copy.copy(original) if isinstance(original, msgspec.Struct) else object.__new__(self._class)
         exhaust(map(self._put, repeat(record), self._names, fields))
         return record
 
@@ -153,18 +152,18 @@ class RecordTracker(NodeTracker):
             f".{name}",
         )
 
-    def track_class(self, cls: type, values: list[Any], commit: "Commit") -> list[Any]:
+    def track_class(self, cls: type, values: list[Any], adoption: Adoption) -> list[Any]:
         if cls is not self._class:
             return values
         if self._needs_guard or issubclass(cls, tuple):
-            return super().track_class(cls, values, commit)
+            return super().track_class(cls, values, adoption)
         for name, tracker in zip(self._names, self.parts, strict=True):
             column = self._column(values, name) if tracker.has_nodes else []
-            if (tracked := tracker.track_restored(column, commit)) is not column:
+            if (tracked := tracker.track_restored(column, adoption)) is not column:
                 exhaust(map(self._put, values, repeat(name), tracked))
         if not self._is_frozen:
             log_writes(cls)
-            commit.register_all(values, self)
+            adoption.nodes.add_restored(values, self)
         return values
 
     def _column(self, values: list[Any], name: str) -> list[Any]:
@@ -194,26 +193,26 @@ class RecordTracker(NodeTracker):
         has_extras = any(write[0] is undo_attribute for write in writes)
         return Change([old[at] for at in changed], [new[at] for at in changed], (changed, has_extras))
 
-    def check(self, node: Any, change: Change, commit: "Commit") -> None:
+    def check(self, node: Any, change: Change, adoption: Adoption) -> None:
         changed, has_extras = change.detail
         for at, value in zip(changed, change.added, strict=True):
             # The logged fields undo this write too.
-            if (adopted := self._adopt_field(self._names[at], self.parts[at], value, commit)) is not value:
+            if (adopted := self._adopt_field(self._names[at], self.parts[at], value, adoption)) is not value:
                 self._put(node, self._names[at], adopted)
         if not self._has_hook:
             if has_extras and (extras := self._extras_of(node)):
                 raise self._no_field(next(iter(extras)))
         elif not self._needs_guard:
-            self.verify(node, commit)
+            self.verify(node, adoption)
 
     # -- hooks
 
-    def verify(self, value: Any, commit: "Commit") -> None:
-        self._run_hooks(value, self._extras_of(value), commit)
+    def verify(self, value: Any, adoption: Adoption) -> None:
+        self._run_hooks(value, self._extras_of(value), adoption)
 
-    def _run_hooks(self, record: Any, extras: Mapping[str, Any], commit: "Commit") -> None:
+    def _run_hooks(self, record: Any, extras: Mapping[str, Any], adoption: Adoption) -> None:
         """Run the hooks as a restore would, and raise Unstorable unless they give the same fields and `extras`."""
-        log, fields = commit.log, self.read(record)
+        log, fields = adoption.log, self.read(record)
         log.writes.append((self._undo, record, fields, None))
         for name, old in self._extras_of(record).items():
             log.writes.append((undo_attribute, record, name, old))
@@ -252,7 +251,7 @@ class RecordTracker(NodeTracker):
             if _is_comparable(item) and item != derived[name]:
                 raise self._changed_by_hook(name, item, derived[name])
         for name, item in derived.items():
-            self._put(record, name, self._derived.adopt(item, commit))
+            self._put(record, name, self._derived.adopt(item, adoption))
 
     def _encoded(self, fields: Sequence[Any]) -> list[bytes | None]:
         def encode(tracker: Tracker, value: Any) -> bytes | None:
@@ -286,9 +285,11 @@ def _is_comparable(value: Any) -> bool:
         return all(map(_is_comparable, value.values()))
     if isinstance(value, list | tuple):
         return all(map(_is_comparable, value))
-    return value is None or (
-        type(value).__eq__ is not object.__eq__ and not callable(value) and (value == value) is True
-    )
+    return value is None or (_has_equality(type(value)) and not callable(value) and (value == value) is True)
+
+
+def _has_equality(cls: Any) -> bool:
+    return cls.__eq__ is not object.__eq__
 
 
 class ModelTracker(RecordTracker):
@@ -309,8 +310,8 @@ class ModelTracker(RecordTracker):
     def _finds_hook(self) -> bool:
         return False  # a restore does not run `model_post_init`
 
-    def _restores_none(self, commit: "Commit") -> bool:
-        return commit.takes_restorable
+    def _restores_none(self, adoption: Adoption) -> bool:
+        return adoption.takes_restorable
 
     def _is_complete(self, value: Any) -> bool:
         return type(value.__pydantic_fields_set__) is OrderedSet
@@ -333,7 +334,7 @@ class ModelTracker(RecordTracker):
     def _column(self, values: list[Any], name: str) -> list[Any]:
         if name in HIDDEN_FIELDS:
             return super()._column(values, name)
-        return list(map(dict.get, map(vars, values), repeat(name)))
+        return [vars(model).get(name) for model in values]
 
     def _extras_of(self, value: Any) -> dict[str, Any]:
         return {
@@ -349,8 +350,8 @@ class ModelTracker(RecordTracker):
         super()._undo(record, fields, hidden)
         object.__setattr__(record, "__pydantic_fields_set__", hidden)
 
-    def check(self, node: Any, change: Change, commit: "Commit") -> None:
-        super().check(node, change, commit)
+    def check(self, node: Any, change: Change, adoption: Adoption) -> None:
+        super().check(node, change, adoption)
         if node.__pydantic_extra__ is not None or type(node.__pydantic_fields_set__) is not OrderedSet:
             object.__setattr__(node, "__pydantic_fields_set__", self._given(node))
 
@@ -371,18 +372,18 @@ class HelperTracker(NodeTracker):
         super().__init__(shapes.AnyType())
         self._values = values
 
-    def adopt(self, value: Any, commit: "Commit") -> Any:
-        log_all_writes(type(value))
+    def adopt(self, value: Any, adoption: Adoption) -> Any:
+        log_all_writes(value.__class__)
         names = getattr(value, "__struct_fields__", None) or list(vars(value))
-        self.check(value, Change((), (), names), commit)
+        self.check(value, Change((), (), names), adoption)
         return value
 
     def change_of(self, node: Any, writes: Sequence[Write]) -> Change:
         names = list(dict.fromkeys(write[2] for write in writes))
         return Change((), [getattr(node, name, None) for name in names], names)
 
-    def check(self, node: Any, change: Change, commit: "Commit") -> None:
+    def check(self, node: Any, change: Change, adoption: Adoption) -> None:
         for name in change.detail:
-            if (adopted := self._values.adopt(value := getattr(node, name, None), commit)) is not value:
-                commit.log.writes.append((undo_attribute, node, name, value))
+            if (adopted := self._values.adopt(value := getattr(node, name, None), adoption)) is not value:
+                adoption.log.writes.append((undo_attribute, node, name, value))
                 undo_attribute(node, name, adopted)

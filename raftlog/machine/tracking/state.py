@@ -4,34 +4,40 @@ import sys
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from functools import cached_property
+from functools import cached_property, partial
 from operator import is_
 from types import FrameType
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
-from raftlog.machine.atomic.object_image import ObjectImage
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.rollback import mark_rolled_back
-from raftlog.machine.tracking.commit import Commit, Guard
-from raftlog.machine.tracking.container_trackers import NodeTracker
-from raftlog.machine.tracking.containers import Tracked
+from raftlog.machine.shard_key import ShardNumbers
+from raftlog.machine.tracking.adoption import StoredNodes
+from raftlog.machine.tracking.commit import Commit
+from raftlog.machine.tracking.object_image import ObjectImage
 from raftlog.machine.tracking.plan import Plan
-from raftlog.machine.tracking.record_trackers import HelperTracker
 from raftlog.machine.tracking.tracker_builder import prototype_of, why_untrackable
-from raftlog.machine.tracking.trackers import Tracker, UncheckedTracker, Unstorable
-from raftlog.machine.tracking.undo_log import ABSENT, UndoLog, running
+from raftlog.machine.tracking.trackers import Tracker, Unstorable
+from raftlog.machine.tracking.undo_log import ABSENT, running
 from raftlog.machine.tracking.value_tree import copy_tree
 from raftlog.machine.values.object_fields import SCALAR_TYPES
-
-if TYPE_CHECKING:
-    from raftlog.machine.shard_key import ShardNumbers
-    from raftlog.machine.state_machine import Context
 
 R = TypeVar("R")
 SLOT: Final = "_raftlog_tracked"
 """The slot of a `Machine` that holds its `TrackedState`."""
 _OK: Final = Kind.OK
+
+
+class CallContext(Protocol):
+    """What a transaction uses of `Context`."""
+
+    _atomic_machine: Any
+    _shard: ShardNumbers | None
+
+    def _savepoint(self) -> Callable[[], None]: ...
+
+    def begin_again(self) -> None: ...
 
 
 class TrackedState:
@@ -42,7 +48,7 @@ class TrackedState:
     Invariants, between two calls and once the state is adopted:
 
     - Each attribute holds what a restore would give it, so a replica that was restored equals one that was not.
-    - Each node is in one place. A container refers to `log`, and an object is in `objects`.
+    - Each node is in one place. A container refers to `log`, and an object is listed in `nodes`.
     """
 
     def __init__(self, machine: Any) -> None:
@@ -50,7 +56,7 @@ class TrackedState:
         self.plan: Plan = machine._raftlog_plan
         self.level = LEVEL
         self.is_managed = False
-        """Whether raftlog itself runs all calls. A direct call, which may come from any thread, is then no transaction."""
+        """Whether raftlog runs all calls. A direct call, which may come from any thread, is then no transaction."""
         self.lock = threading.RLock()
         """Makes the direct calls of a plain instance run one at a time."""
         self.restored: Mapping[str, Any] = {}
@@ -78,13 +84,8 @@ class TrackedState:
         self._start_afresh()
 
     def _start_afresh(self) -> None:
-        self.log = UndoLog()
-        self.objects: dict[int, Any] = {}
-        """The stored objects that can change, by id. These references keep the ids from being reused."""
-        self.usual_trackers: dict[type, Tracker] = {}
-        self.unusual_trackers: dict[int, Tracker] = {}
-        """The objects whose tracker is not the usual one of their class, such as a generic class's."""
-        self.guards: dict[int, Guard] = {}
+        self.nodes = StoredNodes()
+        self.log = self.nodes.log
         self._members: dict[str, Any] | None = None
         """The instance's members after the last call. None until the state is adopted."""
 
@@ -108,7 +109,9 @@ class TrackedState:
             frame = frame.f_back
         return frame is not None
 
-    def apply(self, machine: Any, apply: Callable[..., Result], command: bytes, context: "Context") -> Result:
+    def apply(
+        self, machine: Any, apply: Callable[..., Result], command: bytes, context: CallContext
+    ) -> Result:
         """Run `apply(machine, command, context)` as one transaction, which commits only if the result is OK."""
         outer = self._begin(machine, context._shard, is_query=False)
         outer_machine, context._atomic_machine = context._atomic_machine, machine
@@ -129,7 +132,7 @@ class TrackedState:
         return result
 
     def run_command(
-        self, machine: Any, contexts: Sequence["Context"], work: Callable[..., R], *args: Any
+        self, machine: Any, contexts: Sequence[CallContext], work: Callable[..., R], *args: Any
     ) -> R:
         """Run a hook or a direct call as one transaction. It may emit events and set timers through `contexts`."""
         outer = self._begin(machine, contexts[0]._shard if contexts else None, is_query=False)
@@ -169,7 +172,7 @@ class TrackedState:
             self._roll_back(machine)
             self._call = None
 
-    def _begin(self, machine: Any, shard: "ShardNumbers | None", *, is_query: bool) -> Any:
+    def _begin(self, machine: Any, shard: ShardNumbers | None, *, is_query: bool) -> Any:
         """Open a call that the caller's frame runs, and return the state whose call this thread was running."""
         if self._call is not None:
             self.end_query(machine)
@@ -185,7 +188,7 @@ class TrackedState:
         assert before is not None, "a call begins with an adopted state"
         if self._commit is not None or (not self.log.writes and _is_same(members, before)):
             return self._commit
-        commit = self._commit = Commit(self)
+        commit = self._commit = Commit(self.nodes)
         trackers, hints = self._trackers, self.plan.hints
         changed = _changed_names(members, before)
         for name in changed:
@@ -195,10 +198,11 @@ class TrackedState:
                 raise TypeError(
                     f"{self._owner}.{name} is part of the state, and cannot be deleted: assign None instead"
                 )
-        commit.collect(self.log.writes)
+        commit.collect(self.log.writes, self.plan.helpers)
+        roots = partial(self._named, machine)
         typed = [name for name in changed if name in hints]
         commit.count_references(
-            [before.get(name) for name in typed], [members[name] for name in typed], members
+            [before.get(name) for name in typed], [members[name] for name in typed], roots
         )
         if self._shard is not None:
             self._check_keys(self._shard, members, before, commit)
@@ -206,7 +210,7 @@ class TrackedState:
             if name in trackers and (value := self._adopt(name, members[name], commit)) is not members[name]:
                 self._assign(machine, name, value)
         if commit.changes:
-            commit.check_changes(self._read(machine))
+            commit.check_changes(roots)
         return commit
 
     def _finish(self, machine: Any) -> None:
@@ -227,11 +231,11 @@ class TrackedState:
         self._commit, self._scanned, self._new_values = None, 0, []
 
     @contextmanager
-    def savepoint(self, machine: Any, context: "Context") -> Iterator[None]:
+    def savepoint(self, machine: Any, context: CallContext) -> Iterator[None]:
         """Undo a block's writes, events and timer changes if the block raises."""
         call, mark, members = self._call, len(self.log.writes), self._read(machine).copy()
         # The values that the command has stored so far are not tracked yet, so the block needs an image of them.
-        (scan := Commit(self)).collect(self.log.writes[self._scanned :])
+        (scan := Commit(self.nodes)).collect(self.log.writes[self._scanned :], self.plan.helpers)
         added = (value for _, _, change in scan.changes.values() for value in change.added)
         self._new_values += (value for value in added if type(value) not in SCALAR_TYPES)
         self._scanned = mark
@@ -263,7 +267,7 @@ class TrackedState:
         vars(machine).pop(name, None)
 
     def _check_keys(
-        self, shard: "ShardNumbers", members: Mapping[str, Any], before: Mapping[str, Any], commit: Commit
+        self, shard: ShardNumbers, members: Mapping[str, Any], before: Mapping[str, Any], commit: Commit
     ) -> None:
         """Reject each entry of another shard that is new or has a new value. Old data may have such entries."""
         for name in self.plan.keyed:
@@ -361,7 +365,7 @@ class TrackedState:
         """
         restored = self.restored
         self.release()
-        commit = Commit(self, takes_restorable=True)
+        commit = Commit(self.nodes, takes_restorable=True)
         values = {
             name: value for name in self._trackers if (value := getattr(machine, name, ABSENT)) is not ABSENT
         }
@@ -369,7 +373,9 @@ class TrackedState:
         try:
             if is_strict:
                 commit.count_references(
-                    [], [values[name] for name in self.plan.hints if name in values], values
+                    [],
+                    [values[name] for name in self.plan.hints if name in values],
+                    partial(self._named, machine),
                 )
             for name, value in values.items():
                 tracker = self._trackers[name]
@@ -412,30 +418,9 @@ class TrackedState:
                 return f"{self._owner}.{name} {why}"
         return ""
 
-    # -- for commits and barriers
-
-    def tracker_of(self, record: Any) -> Any:
-        """Return the tracker of a stored object, or of a helper object of a ready-made base."""
-        if id(record) not in self.objects:
-            return self._helpers
-        return self.unusual_trackers.get(id(record)) or self.usual_trackers[type(record)]
-
-    @cached_property
-    def _helpers(self) -> NodeTracker:
-        return HelperTracker(next(iter(self.plan.base_trackers.values()), UncheckedTracker()))
-
-    def forget(self, key: int) -> None:
-        """Stop tracking the object with this id."""
-        if self.objects.pop(key, None) is not None and (self.guards or self.unusual_trackers):
-            self.guards.pop(key, None)
-            self.unusual_trackers.pop(key, None)
-
-    def holds(self, node: Any) -> bool:
-        """Return whether a container or object is part of this state."""
-        return node._log is self.log if isinstance(node, Tracked) else id(node) in self.objects
-
-    def named(self, members: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the tracked attributes by their names in messages."""
+    def _named(self, machine: Any) -> dict[str, Any]:
+        """Return the annotated attributes by their names in messages."""
+        members = self._read(machine)
         return {f"{self._owner}.{name}": members[name] for name in self.plan.hints if name in members}
 
 
@@ -496,4 +481,4 @@ def _changed_names(members: dict[str, Any], before: dict[str, Any]) -> list[str]
 
 def _read_with_slots(machine: Any) -> dict[str, Any]:
     slots = {name: getattr(machine, name) for name in machine._raftlog_plan.slots if hasattr(machine, name)}
-    return slots | vars(machine)
+    return {**slots, **vars(machine)}

@@ -60,7 +60,7 @@ class TrackerBuilder:
         self._derived = unchecked_tracker((), keeps_order=True)
 
     def build(self, node: shapes.Type, prototype: Any = None) -> Tracker:
-        """Return the tracker of a type. A restore fills a container like `prototype`, if that is a special container."""
+        """Return the tracker of a type. `prototype` is the special container that a restore would fill, if any."""
         node = unwrapped(node)
         if prototype is not None:  # its factory may be a method of one instance
             return self._create(node, prototype)
@@ -74,7 +74,7 @@ class TrackerBuilder:
             case shapes.UnionType() | JsonType():
                 return self._union(node, prototype)
             case shapes.DictType():
-                like = prototype if isinstance(prototype, dict) else {}
+                like: Any = prototype if isinstance(prototype, dict) else {}
                 item = self.build(node.value_type, _item_prototype(like, node.value_type))
                 return DictTracker(node, self._key(node.key_type), item, like, union)
             case shapes.ListType() if type(prototype) is SortedList:
@@ -184,7 +184,7 @@ def _json_tracker() -> Tracker:
     node, scalars = JsonType(), {classes_of(each)[0]: LeafTracker(each) for each in _JSON_SCALARS}
     inner: Tracker = UnionTracker(MixedUnion(_JSON_SCALARS), scalars)
     for _ in range(2 * MAX_JSON_DEPTH):
-        containers = {
+        containers: dict[type, Tracker] = {
             list: ListTracker(shapes.ListType(node), inner, []),
             dict: DictTracker(shapes.DictType(shapes.StrType(), node), scalars[str], inner, {}),
         }

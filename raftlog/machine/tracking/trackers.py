@@ -11,19 +11,17 @@ from enum import Enum, Flag
 from functools import cached_property
 from itertools import compress, repeat
 from operator import is_
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import Any, Final, Self
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 from msgspec import inspect as shapes
 
+from raftlog.machine.tracking.adoption import Adoption
 from raftlog.machine.tracking.containers import plain_class
 from raftlog.machine.values.codec import STATE, Codec, codec_of
 from raftlog.machine.values.nodes import classes_of
 from raftlog.machine.values.ordered_sets import OrderedFrozenSet, in_order
-
-if TYPE_CHECKING:
-    from raftlog.machine.tracking.commit import Commit
 
 NO_ENCODING: Final = (TypeError, ValueError, OverflowError)
 _ALWAYS_RESTORED: Final = frozenset((type(None), bool, float, bytes, Decimal, UUID, date, timedelta))
@@ -60,14 +58,14 @@ class Tracker:
     def __init__(self, node: shapes.Type) -> None:
         self.node = node
 
-    def adopt(self, value: Any, commit: "Commit") -> Any:
+    def adopt(self, value: Any, adoption: Adoption) -> Any:
         """Return the value to store, and change nothing that the state refers to. Raises Unstorable."""
         raise NotImplementedError
 
-    def adopt_key(self, key: Any, commit: "Commit") -> Any:
+    def adopt_key(self, key: Any, adoption: Adoption) -> Any:
         """Return the key or member to store, which a lookup of `key` must still find. Raises Unstorable."""
         try:
-            adopted = self.adopt(key, commit)
+            adopted = self.adopt(key, adoption)
         except Unstorable as error:
             raise Unstorable(error.problem.replace("cannot hold", "cannot have the key", 1)) from None
         if adopted is not key and (adopted != key or hash(adopted) != hash(key)):
@@ -76,7 +74,21 @@ class Tracker:
             )
         return adopted
 
-    def track_restored(self, values: list[Any], commit: "Commit") -> list[Any]:
+    def fits(self, value: Any, adoption: Adoption) -> bool:
+        """Return whether a value without nodes can be stored as it is."""
+        try:
+            return self.adopt(value, adoption) is value
+        except Unstorable:
+            return False
+
+    def _adopt_if_possible(self, value: Any, adoption: Adoption) -> Any:
+        """Adopt a value that is in the state already. A value that no snapshot can hold stays as it is."""
+        try:
+            return self.adopt(value, adoption)
+        except Unstorable:
+            return value
+
+    def track_restored(self, values: list[Any], adoption: Adoption) -> list[Any]:
         """Track values that a restore has built, without checking or copying their objects. Unknown values stay as is.
 
         Returns `values` itself if none is replaced. All values of one class are handled together, for speed.
@@ -85,25 +97,25 @@ class Tracker:
             return values
         classes = list(map(type, values))
         if len(distinct := dict.fromkeys(classes)) == 1:
-            return self.track_class(classes[0], values, commit)
+            return self.track_class(classes[0], values, adoption)
         result = values
         for cls in distinct:
             positions = list(compress(range(len(values)), map(is_, classes, repeat(cls))))
             group = list(map(values.__getitem__, positions))
-            if (tracked := self.track_class(cls, group, commit)) is not group:
+            if (tracked := self.track_class(cls, group, adoption)) is not group:
                 result = values.copy() if result is values else result
                 exhaust(map(result.__setitem__, positions, tracked))
         return result
 
-    def track_class(self, cls: type, values: list[Any], commit: "Commit") -> list[Any]:
+    def track_class(self, cls: type, values: list[Any], adoption: Adoption) -> list[Any]:
         """Do the work of `track_restored` for values of one class."""
-        return [commit.adopt_if_possible(self, value) for value in values] if self.has_nodes else values
+        return [self._adopt_if_possible(value, adoption) for value in values] if self.has_nodes else values
 
     @cached_property
     def codec(self) -> Codec:
         return codec_of(self.node, STATE._replace(takes_fields=True))
 
-    def convert(self, value: Any, commit: "Commit") -> Any:
+    def convert(self, value: Any, adoption: Adoption) -> Any:
         """Return what restoring a value would give, such as a model for a dict. Raises Unstorable."""
         try:
             converted = self.codec.decode(self.codec.encode(value))
@@ -113,7 +125,7 @@ class Tracker:
             ) from None
         except NO_ENCODING as error:
             raise Unstorable.of(value, f"{error}. Convert the value, or change the annotation") from None
-        commit.retire_all(value)
+        adoption.retire_all(value)
         return converted
 
 
@@ -140,7 +152,7 @@ class LeafTracker(Tracker):
         self._takes_str = str in classes
         self._takes_datetime = datetime in classes
 
-    def adopt(self, value: Any, commit: "Commit") -> Any:
+    def adopt(self, value: Any, adoption: Adoption) -> Any:
         cls = type(value)
         if cls is int:
             if self._takes_int and -(2**63) <= value < 2**64:
@@ -153,7 +165,7 @@ class LeafTracker(Tracker):
         elif cls is datetime and self._takes_datetime and not value.fold:
             if value.tzinfo is UTC or value.tzinfo is None:
                 return value
-        converted = self.convert(value, commit)
+        converted = self.convert(value, adoption)
         if isinstance(value, datetime | time):
             _check_zone(value, converted)
         return value if cls is type(converted) and cls in (int, str, bool) else converted
@@ -176,11 +188,11 @@ class FrozenSetTracker(Tracker):
         super().__init__(node)
         self._member = member
 
-    def adopt(self, value: Any, commit: "Commit") -> Any:
+    def adopt(self, value: Any, adoption: Adoption) -> Any:
         if not isinstance(value, frozenset) or has_length_limit(self.node):
-            return self.convert(value, commit)
+            return self.convert(value, adoption)
         members = in_order(frozenset.__iter__(value))
-        adopted = [self._member.adopt_key(member, commit) for member in members]
+        adopted = [self._member.adopt_key(member, adoption) for member in members]
         is_kept = isinstance(value, OrderedFrozenSet) and all(map(is_, members, adopted))
         return value if is_kept else OrderedFrozenSet(adopted)
 
@@ -198,20 +210,20 @@ class TupleTracker(Tracker):
         self.has_nodes = any(item.has_nodes for item in items)
         self._is_fixed = isinstance(node, shapes.TupleType)
 
-    def adopt(self, value: Any, commit: "Commit") -> Any:
+    def adopt(self, value: Any, adoption: Adoption) -> Any:
         is_odd = type(value) is not tuple or (self._is_fixed and len(value) != len(self.parts))
         if is_odd or has_length_limit(self.node):
-            value = tuple(self.convert(value, commit))
-        items = adopt_items(self.parts if self._is_fixed else repeat(self.parts[0]), value, commit)
+            value = tuple(self.convert(value, adoption))
+        items = adopt_items(self.parts if self._is_fixed else repeat(self.parts[0]), value, adoption)
         return value if all(map(is_, items, value)) else tuple(items)
 
 
-def adopt_items(trackers: Iterable[Tracker], values: Iterable[Any], commit: "Commit") -> list[Any]:
+def adopt_items(trackers: Iterable[Tracker], values: Iterable[Any], adoption: Adoption) -> list[Any]:
     """Adopt the items of a sequence, and add the index to an error."""
     items: list[Any] = []
     try:
         for tracker, value in zip(trackers, values, strict=False):
-            items.append(tracker.adopt(value, commit))
+            items.append(tracker.adopt(value, adoption))
     except Unstorable as error:
         raise error.at(f"[{len(items)}]") from None
     return items
@@ -228,13 +240,13 @@ class UnionTracker(Tracker):
         self.parts = list(alternatives.values())
         self.has_nodes = any(each.has_nodes for each in self.parts)
 
-    def adopt(self, value: Any, commit: "Commit") -> Any:
+    def adopt(self, value: Any, adoption: Adoption) -> Any:
         tracker = self._by_class.get(type(value)) or self._inherited(plain_class(value))
         if tracker is None:
-            value = self.convert(value, commit)
+            value = self.convert(value, adoption)
             if (tracker := self._inherited(type(value))) is None:
                 return value
-        return tracker.adopt(value, commit)
+        return tracker.adopt(value, adoption)
 
     def _inherited(self, cls: type) -> Tracker | None:
         found = next(filter(None, map(self._by_class.get, cls.__mro__)), None)
@@ -242,10 +254,12 @@ class UnionTracker(Tracker):
             return None if tuple in self._by_class else self._by_class.get(list)  # such as a deque
         return found
 
-    def track_class(self, cls: type, values: list[Any], commit: "Commit") -> list[Any]:
+    def track_class(self, cls: type, values: list[Any], adoption: Adoption) -> list[Any]:
         tracker = self._inherited(cls)
         return (
-            tracker.track_class(cls, values, commit) if tracker is not None and tracker.has_nodes else values
+            tracker.track_class(cls, values, adoption)
+            if tracker is not None and tracker.has_nodes
+            else values
         )
 
 
@@ -257,34 +271,34 @@ class ChoosingTracker(Tracker):
         self.parts = alternatives
         self.has_nodes = any(each.has_nodes for each in alternatives)
 
-    def adopt(self, value: Any, commit: "Commit") -> Any:
+    def adopt(self, value: Any, adoption: Adoption) -> Any:
         codec: Any = self.codec
         try:
             chosen = self.parts[codec.alternatives.index(codec.choose(value))]
         except NO_ENCODING as error:
             raise Unstorable.of(value, error) from None
-        return chosen.adopt(value, commit)
+        return chosen.adopt(value, adoption)
 
 
 class UncheckedTracker(Tracker):
     """Tracks the containers and helper objects in a value that no snapshot saves by its type, and checks nothing.
 
-    Such values are the state of a ready-made base, and what `__post_init__` derives. Their nodes may be in several places.
+    Such values are the state of a ready-made base, and what `__post_init__` derives. They may share nodes.
     """
 
     has_nodes = True
 
     def __init__(self) -> None:
         super().__init__(shapes.AnyType())
-        self.adopters: dict[type, Callable[[Any, Commit], Any]] = {}
+        self.adopters: dict[type, Callable[[Any, Adoption], Any]] = {}
         """For each class that is tracked, the function that adopts its values."""
 
-    def adopt(self, value: Any, commit: "Commit") -> Any:
+    def adopt(self, value: Any, adoption: Adoption) -> Any:
         if (adopt := self.adopters.get(type(value))) is None:
             return value
-        if (known := commit.aliases.get(id(value))) is None:
-            known = commit.aliases[id(value)] = value, adopt(value, commit)
+        if (known := adoption.aliases.get(id(value))) is None:
+            known = adoption.aliases[id(value)] = value, adopt(value, adoption)
         return known[1]
 
-    def adopt_key(self, key: Any, commit: "Commit") -> Any:
+    def adopt_key(self, key: Any, adoption: Adoption) -> Any:
         return key

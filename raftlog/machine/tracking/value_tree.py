@@ -39,8 +39,7 @@ class Form(NamedTuple):
     """The attributes that hold the parts of an object."""
 
 
-@cache
-def form_of(cls: type) -> Form | None:
+def _form_of(cls: type) -> Form | None:
     """Return the form of a class, or None if its values neither change nor contain nodes."""
     if issubclass(cls, dict):
         return Form(True, dict.values)
@@ -61,6 +60,7 @@ def form_of(cls: type) -> Form | None:
     return None
 
 
+form_of: Final[Callable[[Any], Form | None]] = cache(_form_of)
 _hidden_parts: Final = attrgetter(*HIDDEN_FIELDS)
 
 

@@ -41,11 +41,12 @@ def call_directly(
             return function(machine, *args, **kwargs)
         watch_between_calls(state)
         call: Callable[[], Any] = partial(_call_on_copies, state, function, machine, args, kwargs)
-        if (caches := _caches_of(type(machine))) is not None:
+        cls: type = type(machine)
+        if (caches := _caches_of(cls)) is not None:
             call = partial(caches.run, call, is_query=False)
         if is_query:
             return state.run_query(machine, call)
-        if (updates := partial_updates_of(type(machine))) is not None:
+        if (updates := partial_updates_of(cls)) is not None:
             call = partial(updates.run, call, None)
         return state.run_command(machine, contexts, call)
 
@@ -71,7 +72,7 @@ def _detached(state: TrackedState, value: Any) -> Any:
     """Return a value, or a copy if it has a node of the state, or one node twice."""
     seen = set[int]()
     for node in nodes_in(value):
-        if id(node) in seen or state.holds(node):
+        if id(node) in seen or state.nodes.holds(node):
             return copy_tree(value)
         seen.add(id(node))
     return value

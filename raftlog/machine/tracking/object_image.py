@@ -12,11 +12,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from raftlog.machine.atomic.references import kind_of
-from raftlog.machine.atomic.unstored import MISSING, read_slot, slots_of
 from raftlog.machine.tracking.containers import Tracked
 from raftlog.machine.values.object_fields import field_names
+from raftlog.machine.values.references import kind_of
 from raftlog.machine.values.type_tree import is_table
+from raftlog.machine.values.unstored import MISSING, read_slot, slots_of
 
 
 class ObjectImage:

@@ -1,0 +1,145 @@
+"""Generated classes and commands, against a reference that rolls back by deep copies."""
+
+import copy
+import random
+from contextlib import contextmanager, suppress
+from types import SimpleNamespace
+
+import pytest
+
+from raftlog import Context, Machine, MachineError, Table, command, encode_call, query
+from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.snapshot_check import verify_snapshot
+from raftlog.machine.result import Kind
+from raftlog.machine.tracking.containers import Tracked
+from raftlog.machine.tracking.state import tracked_state
+from raftlog.machine.tracking.value_tree import nodes_in
+from tests.raftlog.machine.tracking.generated import changed, describe, generate_attribute
+from tests.support.logs import Log, sessionless, snapshot
+from tests.support.seeds import few
+
+ENDINGS = ["return"] * 8 + ["error", "fault", "query", "query", "mistype", "share"]
+
+
+class Rejected(MachineError):
+    pass
+
+
+def run_script(state, types, rng, savepoint, depth=0):
+    for _ in range(rng.randint(1, 5)):
+        name = rng.choice(list(types))
+        if depth < 2 and rng.random() < 0.15:
+            with suppress(Rejected), savepoint():
+                run_script(state, types, rng, savepoint, depth + 1)
+                if rng.random() < 0.6:
+                    raise Rejected
+        elif rng.random() < 0.08:
+            twin = name[:-1] + "xy"[name.endswith("x")]
+            values = getattr(state, name), getattr(state, twin)
+            setattr(state, name, values[1])
+            setattr(state, twin, values[0])
+        elif (new := changed(types[name], old := getattr(state, name), rng)) is not old:
+            setattr(state, name, new)
+
+
+def spoil(state, types, rng, ending):
+    """Store a mistyped value at any depth, or one node in two places. Return whether the state has a place for that."""
+    name = rng.choice(list(types))
+    nodes = list(nodes_in(getattr(state, name)))
+    if ending == "share":
+        setattr(state, name[:-1] + "xy"[name.endswith("x")], getattr(state, name))
+        return bool(nodes)
+    lists = [node for node in nodes if isinstance(node, list)]
+    if lists:
+        rng.choice(lists).append(1j)
+    else:
+        setattr(state, name, 1j)
+    return True
+
+
+def generate_class(rng):
+    kinds = [generate_attribute(rng) for _ in range(2)]
+    types = {f"value{number}{twin}": kind for number, kind in enumerate(kinds) for twin in "xy"}
+
+    def initialize(self):
+        for name, kind in types.items():
+            setattr(self, name, kind.make(random.Random(name)))
+
+    @command(errors=[Rejected])
+    def change(self, context: Context, seed: int, ending: str) -> None:
+        run_script(self, types, rng := random.Random(seed), context.savepoint)
+        if ending == "error":
+            raise Rejected
+        if ending == "fault" or (ending in ("mistype", "share") and not spoil(self, types, rng, ending)):
+            raise TypeError("a fault")
+
+    @query
+    def look(self, seed: int) -> str:
+        run_script(self, types, random.Random(seed), None, depth=2)
+        return describe([getattr(self, name) for name in types])
+
+    hints = {name: kind.hint for name, kind in types.items()}
+    hints |= {"rows": Table[int, int]} if rng.random() < 0.2 else {}
+    members = {"__annotations__": hints, "__init__": initialize, "change": change, "look": look}
+    return type("Generated", (Machine,), members), types, initialize
+
+
+def contents(state, types):
+    return {name: describe(getattr(state, name)) for name in types}
+
+
+def assert_tracks_exactly_its_nodes(machine, types):
+    stored = tracked_state(machine).nodes
+    nodes = list(nodes_in(tuple(getattr(machine, name) for name in types)))
+    assert len(set(map(id, nodes))) == len(nodes)
+    assert all(map(stored.holds, nodes))
+    assert stored.objects.keys() == {id(node) for node in nodes if not isinstance(node, Tracked)}
+    assert stored._guards.keys() <= stored.objects.keys()
+    assert not stored.log.writes
+
+
+@pytest.mark.parametrize("seed", few(range(1500), 12, sample=80))
+def test_every_call_matches_a_reference_and_a_restored_replica_matches_the_original(seed):
+    rng = random.Random(seed)
+    cls, types, initialize = generate_class(rng)
+    initialize(reference := SimpleNamespace())
+    log, faults = Log(), []
+    original, restored, plain = Applier(cls, on_fault=faults.append), Applier(cls), cls()
+
+    @contextmanager
+    def savepoint():
+        before = copy.deepcopy(vars(reference))
+        try:
+            yield
+        except Rejected:
+            vars(reference).update(before)
+            raise
+
+    for _ in range(40):
+        call, ending = rng.randrange(1 << 30), rng.choice(ENDINGS)
+        if ending == "query":  # which runs on one replica only
+            run_script(scratch := copy.deepcopy(reference), types, random.Random(call), None, depth=2)
+            expected = describe([getattr(scratch, name) for name in types])
+            assert cls.look.call.decode_result(original.query(encode_call(cls.look, call)).body) == expected
+            assert plain.look(call) == expected
+        else:
+            entry = log.entry(sessionless(encode_call(cls.change, call, ending)))
+            [result] = original.apply(entry)
+            assert restored.apply(entry) == [result]
+            assert result.kind is {"return": Kind.OK, "error": Kind.ERROR}.get(ending, Kind.FAULT), faults[
+                -1:
+            ]
+            if ending == "return":
+                run_script(reference, types, random.Random(call), savepoint)
+                plain.change(Context(), call, ending)
+            else:
+                with pytest.raises(Rejected if ending == "error" else TypeError):
+                    plain.change(Context(), call, ending)
+        for machine in (original.machine, restored.machine, plain):
+            assert contents(machine, types) == contents(reference, types)
+            assert_tracks_exactly_its_nodes(machine, types)
+        chunks = snapshot(original)
+        assert b"".join(snapshot(restored)) == b"".join(chunks)
+        if rng.random() < 0.3:
+            verify_snapshot(original.rebuild, lambda chunks=chunks: chunks, original.machine)
+            restored.restore(chunks)
