@@ -107,7 +107,7 @@ class AtomicState(ClassState):
             if store.has_attributes:
                 store.attributes[name] = store.encode_attribute(name, store.decode_attribute(name, data))
             else:
-                values[name] = self.codecs[name].decode(data)
+                values[name] = msgspec.Raw(data)
 
         try:
             for name, data in saved.attributes.items():
@@ -126,7 +126,7 @@ class AtomicState(ClassState):
         except (msgspec.ValidationError, TypeError) as error:
             raise msgspec.ValidationError(f"{Mismatch.at(name, error)}{MIGRATION_ADVICE}") from None
         if values:
-            self.assign_restored(machine, values)
+            self.assign_restored(machine, self.decode(_encode(values)))
 
     def _restore_table(self, store: Store, head: TableHead, saved: SavedRows) -> None:
         table = store.tables[head.name]

@@ -13,7 +13,7 @@ from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
 from heapq import heappop, heappush
 from pathlib import PurePosixPath
-from typing import Any, Literal, NamedTuple, TypedDict
+from typing import Any, Literal, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -21,6 +21,7 @@ import attrs
 import msgspec
 import pydantic
 from sortedcontainers import SortedDict, SortedList
+from typing_extensions import TypedDict
 
 from raftlog.machine.tracking.containers import plain_class
 from raftlog.machine.values.object_fields import field_names
@@ -277,7 +278,7 @@ def _checking(self):
 
 def _model(name, hints, **config):
     fields = {field: (hint, ...) for field, hint in hints.items()} | {"unset": (int, 0)}
-    return pydantic.create_model(name, __config__=pydantic.ConfigDict(**config), **fields)
+    return pydantic.create_model(name, __config__=pydantic.ConfigDict(arbitrary_types_allowed=True, **config), **fields)
 
 
 def _private_model(name, hints):
@@ -286,7 +287,7 @@ def _private_model(name, hints):
         "_seen": pydantic.PrivateAttr(default_factory=list),
     }
     return type(
-        name, (pydantic.BaseModel,), members | {"model_config": {"extra": "allow"}, "__module__": __name__}
+        name, (pydantic.BaseModel,), members | {"model_config": {"extra": "allow", "arbitrary_types_allowed": True}, "__module__": __name__}
     )
 
 
@@ -308,6 +309,7 @@ CLASS_MAKERS = [
     _model,
     lambda name, hints: _model(name, hints, frozen=True),
     _private_model,
+    lambda name, hints: _model(name, hints, validate_assignment=True),
 ]
 
 
