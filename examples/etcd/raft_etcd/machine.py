@@ -253,7 +253,7 @@ class Etcd(Machine):
         validate(request)
         response = pb.TxnResponse()
         steps = self._plan(request, response)
-        # Nothing rolls back, so find every error before the first write.
+        # Like etcd, check every step against the state before the transaction.
         written = self._check_puts([step for step, _ in steps if isinstance(step, pb.PutRequest)])
         self._check_reads([step for step, _ in steps if isinstance(step, pb.RangeRequest)], written)
         revision = self.revision + 1
