@@ -69,7 +69,9 @@ def check_machine(
       is restored from a snapshot before every entry, and one per hash seed in a fresh process with another time
       zone and thread.
     - A restored state has the same types and shared references, and returns the same query results.
-    - A command that ends in a declared error or BAD_COMMAND leaves the state unchanged.
+    - No command leaves a value that a restart would not restore, such as a mistyped or shared one.
+    - A command that ends in a declared error or BAD_COMMAND leaves the state unchanged. This finds the writes that
+      raftlog cannot roll back: those through `vars` and the like, and those to a state that the class saves itself.
     - Results and errors match the methods' annotations.
     - Timers fire when due, some of them late, and up to 20 after the last command. They are checked like commands.
     - `session_ended` raises nothing and keeps the invariant, both for the commands' client and for an idle client.

@@ -34,8 +34,8 @@ class MachineError(Portable, Exception):
     messages, because the fields are replicated. A class with its own `__init__` is sent as the arguments that it
     was created with. A class without fields takes a message, like any exception.
 
-    The client may assume that nothing happened. A class with `atomic=True` or a `Table` rolls the command back, as
-    does an `SqlMachine`. In any other class, raise the error before changing any state.
+    A command that raises the error changes nothing. Only a class that saves its state with its own code must raise
+    the error before it changes that state.
 
     The class name is the wire id, so existing clients do not recognize a renamed error.
 

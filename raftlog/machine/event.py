@@ -303,7 +303,7 @@ class EventBuffer:
         self._encoders = {kind.__name__: encode for kind in kinds if (encode := _special_encoder(kind))}
         self.rows: list[Emitted] = []
         self._kept: list[bool] = []
-        """For each row, whether the event survives a declared error."""
+        """For each row, whether the event survives a declared error, as it can only below feature level 12."""
         self.size = 0
         self._ordinal = -1
         self._command_size = 0

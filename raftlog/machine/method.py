@@ -96,7 +96,7 @@ class Method(Generic[Direct, Wire, R_co]):
             )
         self.function: Callable[..., R_co] = with_limited_cache(function)
         self.direct: Callable[..., R_co] | None = None
-        """What a direct call runs in place of `function`, if the method belongs to an atomic class or has `convert`."""
+        """What a direct call runs in place of `function`, if the method's class has a `Store`, or it has `convert`."""
         self.convert: Callable[..., tuple[object, ...]] | None = None
         """Turns a Python caller's arguments into those to encode (`statemachines.conversions`)."""
         self.name: str = function.__name__
@@ -268,7 +268,8 @@ def command(
 ) -> Any:
     """Declare a method as a command: it is replicated, and applied once and in the same order on every node.
 
-    The first parameter after `self` may be `context: Context`, which clients do not pass.
+    A command that raises changes nothing (see `Machine`). The first parameter after `self` may be `context: Context`,
+    which clients do not pass.
 
     Arguments and results are encoded as MessagePack according to their annotations. `MachineRefused` is raised for
     `object`, a bare `list`, recursive types, `*args`, `**kwargs`, mutable defaults, coroutines and generators
@@ -304,14 +305,9 @@ def command(
 
     - In your own modules, `model_copy`, `model_construct`, `replace`, `evolve`, `_replace`, `setattr` and assignments
       to a model with nested objects convert each new value to its field's type. A nested dict needs all required
-      fields. Other assignments, constructors and changes to containers are not checked.
-    - Your own modules are that of the class, and those that its top-level imports reach. Updates in a module that
-      only a function imports are not checked.
-    - If a mistyped value or an unknown field remains in the state, the command fails with `TypeError`, and that
-      update is undone. Its other changes stand, unless the class is atomic. Undoing searches the state, so a large
-      state pauses; under an `except` that catches `TypeError`, the update raises at once instead.
-    - Outside an atomic class, a mistyped value that has spread, as in `self.total += order.cents`, is found and
-      undone only in a sample of the state. A value that stays makes snapshots fail until a command corrects it.
+      fields. Other values are converted when the command returns.
+    - Your own modules are that of the class, and those that its top-level imports reach.
+    - If a mistyped value or an unknown field remains in the state, the command fails and changes nothing.
 
     Args:
         function: the method, when the decorator is used without parentheses.
@@ -367,7 +363,7 @@ def query(
     shard_by: ShardBy | None = None,
     merge: Merge | None = None,
 ) -> Any:
-    """Declare a method as a query: it reads the state of one node and must not change anything.
+    """Declare a method as a query: it reads the state of one node, and its changes are undone when it returns.
 
     `errors`, `aliases`, `revision` and `shard_by` work as they do for `command`. With `merge`, a call that has no key
     runs in all shards of a sharded state machine, and returns `merge(arguments, results)`.

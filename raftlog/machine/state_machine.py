@@ -150,7 +150,7 @@ class Context:
         self._seeded_for = -1
         self._outlet = outlet
         self._atomic_machine: Any = None
-        """The instance of an atomic class whose call has received this context, while that call runs."""
+        """The instance whose transaction has received this context, while that transaction runs."""
         self._shard: ShardNumbers | None = None
         """The shard whose keys the command may store. None without shards, and below `CHECKS_SHARD_KEYS`."""
         self.emitted: list[AnyEvent] = []
@@ -255,12 +255,8 @@ class Context:
     def emit(self, event: AnyEvent, key: str = "", *, keep_on_error: bool = False) -> None:
         """Send an event to subscribers, who can filter events by a prefix of `key`.
 
-        The event is sent once the command's whole entry is applied. A declared error discards the events of its
-        command. After any other exception the events remain, like the command's other changes. In an atomic class
-        (`raftlog docs tables`), every exception discards all events of the command, even with `keep_on_error`.
-
-        `keep_on_error` is for a base class that reports a change of its state: a subclass's command may raise a
-        declared error afterwards, which does not undo that change. The option takes effect from feature level 10.
+        The event is sent once the command's whole entry is applied. A command that raises emits nothing.
+        `keep_on_error` is ignored, except in the replay of entries below feature level 12.
 
         Raises:
             TypeError: the state machine's class does not declare this event type with `emits=`.
@@ -305,9 +301,9 @@ class Context:
         Pass a `timedelta`. An integer counts microseconds, and logs a warning if it is less than a second.
 
         A timer never runs early, but may run late. A timer with a `name` replaces any pending timer of that name,
-        and can be cancelled. Timers are replicated state, so they survive restarts and leader changes. A declared
-        error undoes the timer changes of its command, except those with `keep_on_error` (see `emit`). A byte-level
-        state machine passes the whole encoded command as `method`.
+        and can be cancelled. Timers are replicated state, so they survive restarts and leader changes. A command
+        that raises sets and cancels no timers. A byte-level state machine passes the whole encoded command as `method`.
+        `keep_on_error` is ignored, as in `emit`.
 
         - All timers of a state machine share one set of names. Timers run in order of due time, and those with equal
           times in the order in which they were set.
@@ -315,8 +311,6 @@ class Context:
           `version` is that of the command that set the timer.
         - The timer is removed even if its command raises. Every node logs an undeclared exception or a missing
           command with the timer's name. `raftlog skip` removes a timer whose command no node can apply.
-        - After an undeclared exception, a command's timer changes remain. An atomic class or an `SqlMachine` instead
-          rolls them all back after any exception.
         - `session_ended` may set timers, but `migrate` cannot.
         - Delays are only as accurate as the leader's monotonic clock, and take up to a ninth longer while log time is
           ahead of the clocks. While timers are pending, an idle leader writes an entry every 1 to 60 seconds, so that
@@ -365,7 +359,7 @@ class Context:
         self._set_timer(due, method, args, name, trusts_clock=bool(trust_clock))
 
     def cancel_timer(self, name: str, *, keep_on_error: bool = False) -> None:
-        """Cancel the pending timer with this name, if there is one. `keep_on_error` works as in `emit`."""
+        """Cancel the pending timer with this name, if there is one. `keep_on_error` is ignored, as in `emit`."""
         if self.has_timers:
             self.timer_changes.append(self._change_type(keep_on_error)(self.ordinal, stored_name(name)))
 
@@ -403,12 +397,13 @@ class Context:
         your variables still refer to the state. Other local values and `random` are not rolled back. Blocks may nest.
 
         Values are checked when the command returns, so a value that does not fit fails the whole command. A block
-        keeps up to 64 MiB of old rows. Its start copies the attributes that the command has used, and the mutable
-        rows that your code still refers to. A loop with a block for each of thousands of arguments should therefore
-        store copies of them, or it takes quadratic time.
+        keeps up to 64 MiB of old rows. Its start copies the new containers and objects that the command has stored so
+        far, and the mutable rows that your code still refers to. So a loop with thousands of blocks can take quadratic
+        time: split such a job across commands.
 
         Raises:
-            TypeError: the class is not atomic (`raftlog docs tables`).
+            TypeError: the class saves its state with its own code, no command is running, or the cluster's feature
+                level is too low for this class.
             RuntimeError: some members still run a release without savepoints, or a migration is running.
 
         Example:
@@ -490,9 +485,10 @@ class StateMachine(ABC):
 
     The author must ensure that the same commands produce the same state and results on every replica. So never read
     a clock, the environment, hash order or the `random` module. An exception from `apply` becomes the result
-    `FAULT`, and earlier changes remain. A local failure such as MemoryError stops applying on that node instead.
-    That node rebuilds its state and tries again. After a `RecursionError` or an `OSError`, which replicas may hit at
-    different points, responses wait until the nodes have compared their whole states.
+    `FAULT`. The command's events and timer changes are discarded, but raftlog cannot roll back the state of a
+    byte-level class. A local failure such as MemoryError stops applying on that node instead. That node rebuilds its
+    state and tries again. After a `RecursionError` or an `OSError`, which replicas may hit at different points,
+    responses wait until the nodes have compared their whole states.
 
     A node runs the methods on these threads:
 
@@ -645,7 +641,7 @@ class StateMachine(ABC):
 
         Every replica calls this once per session, as part of the command that ended it: the client closed the
         session, the session expired, or the table was full. The rules of `apply` hold, but no client receives a
-        result. An exception is logged, and the changes made before it remain, unless the class is atomic.
+        result. An exception is logged, and rolls back as in a command.
 
         Return False if nothing was bound to the session. Otherwise the client's next command raises `SessionLost`,
         provided that the client did not close the session and one of its commands read `context.session`.
@@ -662,7 +658,7 @@ class StateMachine(ABC):
             self.last_ticket = max(self.last_ticket, context.log_time)
 
         A backup of an earlier release gets the call when the feature level rises, right after the first election, so a
-        few commands may come first. An exception is logged, and earlier changes remain, unless the class is atomic.
+        few commands may come first. An exception is logged, and rolls back as in a command.
         """
 
     def check(self, body: bytes, *, query: bool = False) -> str | None:

@@ -40,7 +40,7 @@ class TimerChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class KeptTimerChange(TimerChange, frozen=True):
-    """A timer change that survives a declared error. Digests cover the fields, so this mark is not a field."""
+    """A timer change that survives a declared error below level 12. Digests cover fields, so this mark is no field."""
 
 
 def stored_name(name: str) -> str:

@@ -109,46 +109,54 @@ class Machine(StateMachine):
     importable, a separate process takes the snapshots and no call waits. Otherwise commands pause for 20 to 120 ms
     per million small values. To serialize the state yourself, override `capture`, `write` and `restore` together.
 
-    A command that raises keeps the changes that it has made so far. In `class Shop(Machine, atomic=True)`, it changes
-    nothing instead, and each call decodes the attributes that it uses. A class with a `Table` is always atomic, and
-    may be larger than memory (`raftlog docs tables`).
+    Every command is a transaction: if it raises, it changes no attribute, row, event or timer. The same holds for a
+    timer's command, `session_ended` and `begin_history`. A query's changes are undone when it returns. A state that a
+    class saves with its own `capture`, `write` and `restore` is neither rolled back nor checked.
 
     Defining a class whose types would not behave the same on all replicas raises `MachineRefused`.
 
     Rules for the state:
 
+    - Attributes are subclasses of `dict`, `list`, `set` and so on, and hold live objects. A new value is copied into
+      the state when its command ends. A `Table` may be larger than memory (`raftlog docs tables`).
+    - The cost of a transaction follows the change, but undoing a removal from a dict rebuilds that dict.
+    - A write that bypasses an object's class is not rolled back: `vars(obj)`, `obj.__dict__`, `object.__setattr__`,
+      `list.append(items, item)`. `check_machine` reports such a write.
+    - A command whose result is too large to send has not raised, so its changes remain.
     - Constants are annotated with `ClassVar`, or with `Final` and a value.
-    - A restore fills the containers that `__init__` created. So a `defaultdict`, `OrderedDict`, `Counter`, `deque` or
-      `SortedDict` keeps its type, and attributes that share a list in `__init__` still share it.
-    - A snapshot is discarded if restoring it would change the state. Examples are a tuple under `list[int]`, a
-      `defaultdict` as a value of a `dict`, one object in two places, a time zone that is not a fixed offset, and an
-      integer of over 64 bits. `check_machine` finds these cases.
-    - A state below 1 MiB keeps its snapshot if only types, time zones or sharing would change, with a warning up to
-      64 KiB. That exception ends with a model, set, JSON value, path, `ZoneInfo`, address or ambiguous union.
-    - A method must not change a list or dict of the class itself. Loading such a class warns, and names the line.
-    - In a query, read a `defaultdict` with `get`, because `[]` adds a missing key. A node removes that key from an
-      attribute again, but not from a nested `defaultdict`.
+    - A `datetime` keeps its `ZoneInfo`.
     - Each command finds the caches of `cached_property`, `cache` and `lru_cache` empty, on the class and on the
       values in its state; queries share them until the next command. A class with its own `capture` manages its
       caches.
 
-    Rules for the attributes of an atomic class, in addition to those for values in `Table`:
+    A command fails with `MachineFault` and changes nothing if it leaves one of these in the state, and so does a
+    migration. The node's log names the place. A plain instance in a unit test raises `TypeError` instead.
 
-    - Every exception rolls back, also in a timer's command, `session_ended` and `begin_history`. A command whose
-      result is too large to send has not raised, so its changes remain. A query's changes last until it returns.
-    - An attribute keeps the kind of container that `__init__` has assigned, such as a `defaultdict`. `__init__` must
-      not assign one mutable object to two attributes.
-    - A command that sets an attribute without an annotation fails.
-    - `vars(self)` does not contain the attributes, and other threads must not read them.
+    - A value that cannot be converted to its annotation, such as `None` under `int`, or an integer of over 64 bits.
+      A tuple under `list[int]` is converted, and so is a dict for a dataclass or model.
+    - One mutable object in two places. Store its key, or a `copy.deepcopy`: `dataclasses.replace` and `model_copy`
+      share inner lists with the original.
+    - An attribute that is not annotated, or that is no field of its object.
+    - An object that its `__post_init__` or its attrs validators would change or reject in a restart.
+    - A `defaultdict`, `Counter`, `deque` or `SortedDict`, except as an attribute for which `__init__` creates that
+      container, or as the values of such a `defaultdict`.
+    - A time zone that is neither a fixed offset nor a `ZoneInfo`.
+
+    Nodes, `check_machine`, `simulate` and `check_upgrade` reject a class that:
+
+    - sets an unannotated attribute, or has an annotated attribute that cannot be saved;
+    - changes a mutable object of the class body, or a global that it also reads. For a memo, use `functools.cache`;
+    - lets two attributes share a mutable object in `__init__`;
+    - stores a `bytearray`, or a container class other than `dict`, `defaultdict`, `Counter`, `OrderedDict`,
+      `SortedDict`, `list`, `deque`, `set`, and a `SortedList` of immutable items;
+    - says `atomic=False`. The option `atomic=True` has no effect.
 
     Rules for inheritance:
 
     - A class may have several state machines as bases. If two bases have a method of the same name, override it.
-    - A node rejects an unannotated attribute, unless a base has its own snapshot methods, as `KeyValue`, `Queue`,
-      `Lists`, `GrowSet`, `Sql` and `Topics` do. Then the attribute is reset on every restore, with a warning in the
-      log, so no result may depend on it.
-    - With such a base, an attribute with models, JSON values, paths, time zones, addresses or ambiguous unions counts
-      as unannotated, unless a command or query uses such a type too. The class cannot be atomic or have a table.
+    - The rules above also hold for subclasses of `KeyValue`, `Queue`, `Locks`, `Lists` and `GrowSet`.
+    - A class cannot have a table if a base has its own snapshot methods, as `KeyValue`, `Queue`, `Lists`, `GrowSet`,
+      `Sql` and `Topics` do.
     - `Sql` and `Topics` keep their state in files, so they reject annotated attributes and other state machines as
       bases.
     - raftlog calls `check`, `apply`, `query` and a few other methods, and sets attributes such as `_state`. A member
@@ -381,6 +389,10 @@ class Machine(StateMachine):
         ms per million mutable items (see `saving.plain_data`). To shorten that pause, override this method together
         with `write` and `restore`. Equal states must produce equal bytes, so sort a dict unless results depend on its
         order.
+
+        raftlog cannot roll back a state that you save yourself. A command must then raise before it changes that
+        state, a query must not change it, and there are no savepoints. A failed command's events and timer changes
+        are still discarded.
 
         Raises:
             MachineRefused: an attribute is set but not annotated, or annotated but not set.

@@ -129,9 +129,9 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     Transactions and the other commands for many keys do not call `put` or `delete`. If a subclass overrides a method
     that writes or deletes, they raise `Unsupported` instead of bypassing it, unless the subclass sets `allow_bypass`.
     To validate every write, override `put`, `put_with_ttl`, `compare_and_set` and `set_if_version`, which do not call
-    each other, and which the HTTP routes use too. If your own command raises after a write, that write remains with
-    its TTL, history and event; to write all or nothing, call `txn`. A subclass has a history if it writes through the
-    inherited methods and inherits the snapshot methods.
+    each other, and which the HTTP routes use too. If your own command raises, its writes are rolled back with their
+    TTLs, history and events. A subclass has a history if it writes through the inherited methods and inherits the
+    snapshot methods.
 
     Invariants:
     - `_keys` contains exactly the keys of `_items`.

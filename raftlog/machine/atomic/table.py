@@ -30,8 +30,7 @@ _SHOWN_ROWS = 5
 class Table(Generic[K, V], MutableMapping[K, V]):
     """A mapping that is sorted by key and kept on disk, so that it may be larger than memory.
 
-    Annotate a table in the body of a `Machine`, and use it like a dict. It starts empty. A class with a table is
-    atomic: a command that raises changes nothing (`raftlog docs tables`).
+    Annotate a table in the body of a `Machine`, and use it like a dict. It starts empty (`raftlog docs tables`).
 
     - Keys are `str`, `bytes`, `int`, `float`, `Decimal`, `bool`, `UUID`, `date`, `datetime`, enums, or tuples of
       these. Values may have every type that an attribute may have.
@@ -52,7 +51,7 @@ class Table(Generic[K, V], MutableMapping[K, V]):
     - Equal numbers are one key, which comes back in its shortest form: `Decimal("19.90")` as `Decimal("19.9")`.
     - Naive `datetime` keys sort first, and the others come back in UTC. A range cannot compare both kinds.
 
-    Rules for values, which also hold for the other attributes of an atomic class:
+    Rules for values:
 
     - Aliases end with the call: after `self.orders[2] = self.orders[1]`, the next call finds two copies.
     - The next call finds the annotated type. A tuple under `list[int]` becomes a list, and a `Counter` or

@@ -12,10 +12,10 @@ class ByKey:
     and is shorter than the dry run predicts. The copies are kept in scratch files. If such a file fails, the split
     tries again, the dry run asks another replica, and a trial reports `unchecked`.
 
-    From feature level 12, a command or timer fails if it adds or changes an entry whose key belongs to another shard.
-    Removing such an entry is allowed. A background scan of 20,000 keys a second reports the entries that a migration
-    or an earlier level has stored in the wrong shard. The keys of a `KeyValue` subclass are scanned too, but not the
-    state that your own `keep_keys` divides.
+    A command fails if it adds or changes an entry whose key belongs to another shard. Reading and removing such an
+    entry is allowed. A background scan of 20,000 keys a second reports the entries that a migration or an earlier
+    release has stored in the wrong shard. The same holds for the keys of a `KeyValue` subclass, but not for the state
+    that your own `keep_keys` divides.
 
     If a method is meant to see only its own shard's entries, name it in the class attribute `varies_with_shards`, a
     tuple. Trials and dry runs then accept it.
