@@ -107,7 +107,9 @@ def _seconds(work: Callable[[], object], rounds: int) -> float:
 
 
 def _small_command(replica: _Replica, entries: int) -> float:
-    batches = ([f"order {(start + step) * 7919 % entries}" for step in range(_BATCH)] for start in count(0, _BATCH))
+    batches = (
+        [f"order {(start + step) * 7919 % entries}" for step in range(_BATCH)] for start in count(0, _BATCH)
+    )
     calls = [[encode_call(Orders.pay, key) for key in next(batches)] for _ in range(30)]
     return _seconds(lambda: replica.apply(calls.pop()), len(calls)) / _BATCH
 

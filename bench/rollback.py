@@ -45,7 +45,9 @@ def _measure_in_process(checkout: pathlib.Path, entries: int) -> dict[str, float
     return msgspec.json.decode(run.stdout, type=dict[str, float])
 
 
-def _compare_writers(checkout: pathlib.Path, machine: str, rounds: int, place: pathlib.Path | None) -> Comparison:
+def _compare_writers(
+    checkout: pathlib.Path, machine: str, rounds: int, place: pathlib.Path | None
+) -> Comparison:
     with ExitStack() as stack:
         home = stack.enter_context(scratch_directory(place))
         (home / "ordinary.py").write_bytes((_HERE / "ordinary.py").read_bytes())
@@ -74,7 +76,9 @@ def _format(name: str, figure: float) -> str:
 @command()
 @click.argument("checkout", type=click.Path(exists=True, file_okay=False, path_type=pathlib.Path))
 @click.option("--entries", type=click.IntRange(10_000), default=1_000_000, show_default=True)
-@click.option("--rounds", type=click.IntRange(1), default=20, show_default=True, help="Rounds of the writers.")
+@click.option(
+    "--rounds", type=click.IntRange(1), default=20, show_default=True, help="Rounds of the writers."
+)
 @directory_option
 @json_option
 def main(
@@ -97,7 +101,9 @@ def main(
     for name, figure in here.items():
         shown.add_row(name, _format(name, figure), _format(name, there[name]), f"{figure / there[name]:.2f}")
     for name, row in writers.items():
-        shown.add_row(f"64 writers a second, {name}", f"{row.here:,.0f}", f"{row.there:,.0f}", f"{row.speed.median:.2f}")
+        shown.add_row(
+            f"64 writers a second, {name}", f"{row.here:,.0f}", f"{row.there:,.0f}", f"{row.speed.median:.2f}"
+        )
     print_result(Result(here, there, writers), [shown], wants_json=wants_json)
 
 

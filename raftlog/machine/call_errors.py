@@ -64,7 +64,8 @@ class MachineFault(CallError):
     """The call ran, but there is no value to return.
 
     Either the state machine raised an undeclared exception on every replica, or the result is too large to send.
-    The message says which. The call's changes remain, unless it raised in an atomic class or an `SqlMachine`.
+    The message says which. A command that has raised has changed nothing, unless its class saves its state with its
+    own code. The changes of a command whose result is too large remain.
     """
 
     @property

@@ -16,7 +16,7 @@ from typing import Any, ClassVar, Final, get_args, get_origin
 import msgspec
 
 from raftlog.core.entry import Command
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC, FILLS_DEFAULTS, LEVEL
+from raftlog.core.versions import FILLS_DEFAULTS, LEVEL
 from raftlog.machine import inheritance
 from raftlog.machine.errors import MachineError, encode_error, is_declared
 from raftlog.machine.event import AnyEvent
@@ -292,8 +292,10 @@ class Machine(StateMachine):
         self, commands: Sequence[Command], context: Context, results: list[Result], end: int
     ) -> None:
         """Apply a batch of commands. This inlines `apply`, as a call per command would cost a fifth of the time."""
-        is_tracked = self._raftlog_plan is not None and context.level >= COMMANDS_ARE_ATOMIC
-        if is_tracked or type(self).apply is not Machine.apply:
+        if self._raftlog_plan is not None and (state := idle_state(self, context.level)) is not None:
+            state.apply_run(self, commands, context, results, end)
+            return
+        if type(self).apply is not Machine.apply:
             super().apply_run(commands, context, results, end)
             return
         decode, rows, fields, append = (

@@ -199,11 +199,16 @@ class SqlMachine(Machine):
 
     def apply(self, command: bytes, context: Context) -> Result:
         """Apply a command atomically, rolling it back if it raises or returns an error."""
+        outer = context._atomic_machine
+        if context.level >= COMMANDS_ARE_ATOMIC:
+            context._atomic_machine = self
         try:
             return self._apply_in_transaction(command, context)
         except BaseException as error:
             mark_rolled_back(error)
             raise
+        finally:
+            context._atomic_machine = outer
 
     def _apply_in_transaction(self, command: bytes, context: Context) -> Result:
         self.db._space.release(command)

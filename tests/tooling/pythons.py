@@ -26,6 +26,7 @@ TESTS = (
     "tests/raftlog/machine",  # they look into annotations, bytecode, frames and the standard library
     "tests/raftlog/checks",
     "tests/raftlog/sqlite",
+    "tests/raftlog/util/test_redirect.py",
     "tests/raftlog/server/test_terminal_debugger.py",
     "tests/raftlog/upgrade",
     "tests/jepsen_like/user",
@@ -41,6 +42,8 @@ TESTS = (
 FEW_TESTS = (
     "tests/raftlog/checks/diagnosis/test_causes.py",
     "tests/raftlog/machine/test_typed_machine.py",
+    "tests/raftlog/machine/tracking",
+    "tests/raftlog/util/test_redirect.py",
     "tests/raftlog/server/test_terminal_debugger.py",
     "tests/jepsen_like/user/test_simulate.py::test_errors_of_the_users_code_are_reported_with_their_line",
     "tests/jepsen_like/user/test_simulate.py::test_a_command_that_writes_a_file_is_reported_and_writes_nothing",

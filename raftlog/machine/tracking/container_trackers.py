@@ -3,8 +3,9 @@
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain, compress, islice, repeat
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
+import msgspec
 from msgspec import inspect as shapes
 from sortedcontainers import SortedDict, SortedList
 
@@ -37,7 +38,7 @@ _SMALL_DICT: Final = 32
 _get: Final = dict.get
 
 
-class Change(NamedTuple):
+class Change(msgspec.Struct):
     """The net effect of a command on one node."""
 
     removed: Sequence[Any]
@@ -52,6 +53,10 @@ class NodeTracker(Tracker):
     has_nodes = True
     is_exclusive = True
     """Whether each node within such a value must be in no other place."""
+
+    def is_plain_write(self, write: Write, adoption: Adoption) -> bool:
+        """Return whether a write leaves nothing to check or adopt. Most do, and a commit of only those is quick."""
+        return False
 
     def change_of(self, node: Any, writes: Sequence[Write]) -> Change:
         """Sum up a command's writes to a node."""
@@ -220,6 +225,14 @@ class DictTracker(ContainerTracker):
         contents = values if items is None else map(zip, values, items)
         return [self.build(content, adoption) for content in contents]
 
+    def is_plain_write(self, write: Write, adoption: Adoption) -> bool:
+        node, key, old = write[1], write[2], write[3]
+        if self._is_limited or not self.item.is_plain_change(old, _get(node, key, ABSENT), adoption):
+            return False
+        if node._order is not None:
+            _check_order(node, adoption)
+        return old is not ABSENT or not self.is_exclusive or self._key.is_plain_change(ABSENT, key, adoption)
+
     def change_of(self, node: Any, writes: Sequence[Write]) -> Change:
         # The first write of a key has its old value. A key that was removed in between counts as new.
         old = {write[2]: write[3] for write in reversed(writes)}
@@ -241,8 +254,14 @@ class DictTracker(ContainerTracker):
             _replace_keys(node, replaced)
         if self._is_limited:
             self._check_length(node)
-        if node._order is not None and (len(node) < _SMALL_DICT or len(node._order) > 2 * len(node)):
-            adoption.stale_orders.append(node)
+        if node._order is not None:
+            _check_order(node, adoption)
+
+
+def _check_order(node: Any, adoption: Adoption) -> None:
+    """Have a dict's list of keys dropped if it is short, or consists mostly of removed keys."""
+    if len(node) < _SMALL_DICT or len(node._order) > 2 * len(node):
+        adoption.stale_orders.append(node)
 
 
 def _replace_keys(node: Any, replaced: dict[Any, Any]) -> None:
@@ -338,6 +357,16 @@ class ListTracker(ContainerTracker):
             each._tracker, each._log, each._guard = self, log, None
         return lists
 
+    def is_plain_write(self, write: Write, adoption: Adoption) -> bool:
+        old, new, is_plain = write[3], write[4], self.item.is_plain_change
+        if old is new:
+            return True
+        if self._is_limited or (
+            self.holds_nodes and not all(is_plain(item, ABSENT, adoption) for item in old)
+        ):
+            return False
+        return all(map(is_plain, repeat(ABSENT), new, repeat(adoption)))
+
     def change_of(self, node: Any, writes: Sequence[Write]) -> Change:
         splices = [write for write in writes if write[3] is not write[4]]
         removed, added = ([item for write in splices for item in write[side]] for side in (3, 4))
@@ -368,7 +397,7 @@ class ListTracker(ContainerTracker):
             for at, value in enumerate(() if old is new else new, start):
                 if id(value) not in found:
                     continue
-                if type(value) in SCALAR_TYPES and self.item.fits(value, adoption):
+                if type(value) in SCALAR_TYPES and self.item.is_plain_change(ABSENT, value, adoption):
                     del found[id(value)]
                     continue
                 found[id(value)].update(
@@ -397,6 +426,9 @@ class SetTracker(ContainerTracker):
         set.update(container := set.__new__(TrackedSet), content)
         return container
 
+    def is_plain_write(self, write: Write, adoption: Adoption) -> bool:
+        return not self._is_limited and self.item.is_plain_change(ABSENT, write[2], adoption)
+
     def change_of(self, node: Any, writes: Sequence[Write]) -> Change:
         return Change((), (), {write[2]: write[2] for write in writes if write[0] is set.discard})
 
@@ -424,13 +456,16 @@ class SortedListTracker(ContainerTracker):
         vars(container := object.__new__(self._class)).update(vars(SortedList(content)))
         return container
 
+    def is_plain_write(self, write: Write, adoption: Adoption) -> bool:
+        return not self.is_exclusive
+
     def change_of(self, node: Any, writes: Sequence[Write]) -> Change:
         return Change((), (), [write[2] for write in writes if len(write) == 4])
 
     def check(self, node: Any, change: Change, adoption: Adoption) -> None:
         for value in change.detail if self.is_exclusive else ():
             start, stop = node.bisect_left(value), node.bisect_right(value)
-            if start < stop and not self.item.fits(value, adoption):
+            if start < stop and not self.item.is_plain_change(ABSENT, value, adoption):
                 adopted = [self.item.adopt_key(each, adoption) for each in node[start:stop]]
                 del node[start:stop]
                 node.update(adopted)

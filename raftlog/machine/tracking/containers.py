@@ -7,7 +7,7 @@ plain container. Calling a base's method, as in `list.append(items, 1)`, bypasse
 import collections
 import copy
 from collections.abc import Callable, Iterable, MutableMapping
-from itertools import chain, islice
+from itertools import chain, islice, repeat
 from operator import index
 from typing import Any, ClassVar, Final
 
@@ -117,10 +117,12 @@ class TrackedMapping(Tracked):
         """Return the constructor's arguments for an empty container that behaves alike."""
         return ()
 
-    def _items_in_order(self: Any) -> list[tuple[Any, Any]]:
-        keys = [*filter(dict.keys(self).__contains__, dict.fromkeys(reversed(self._order)))]
-        keys.reverse()
-        return list(zip(keys, map(dict.__getitem__.__get__(self), keys), strict=True))
+    def _in_order(self: Any) -> tuple[list[Any], list[Any]]:
+        """Return the keys and the values in the order that they had before an undo."""
+        keys = self._order
+        if len(keys) != len(self):
+            keys = [*filter(dict.keys(self).__contains__, dict.fromkeys(reversed(keys)))][::-1]
+        return keys, list(map(_get, repeat(self), keys))
 
     def _refill(self: Any, items: Iterable[tuple[Any, Any]]) -> None:
         dict.clear(self)

@@ -47,7 +47,7 @@ class RecordTracker(NodeTracker):
         self._has_hook = self._finds_hook()
         holds_nodes = any(each.has_nodes for each in self.parts)
         self._needs_guard = self._has_hook and (holds_nodes or not assigned_by_hooks(cls) <= self._name_set)
-        self.has_nodes = not self._is_frozen or holds_nodes or self._needs_guard
+        self.has_nodes = not self._is_frozen or holds_nodes or self._has_hook
         self._may_have_extras = bool(cls.__dictoffset__) or self._has_hook
         if issubclass(cls, tuple) and cls.__dictoffset__:
             forbid_writes(cls)
@@ -186,6 +186,14 @@ class RecordTracker(NodeTracker):
 
     def _undo(self, record: Any, fields: Sequence[Any], hidden: Any) -> None:
         exhaust(map(self._put, repeat(record), self._names, fields))
+
+    def is_plain_write(self, write: Write, adoption: Adoption) -> bool:
+        if self._has_hook or write[0] is undo_attribute:
+            return False
+        for tracker, old, new in zip(self.parts, write[2], self.read(write[1]), strict=False):
+            if old is not new and not tracker.is_plain_change(old, new, adoption):
+                return False
+        return True
 
     def change_of(self, node: Any, writes: Sequence[Write]) -> Change:
         old, new = writes[0][2], self.read(node)
@@ -350,9 +358,14 @@ class ModelTracker(RecordTracker):
         super()._undo(record, fields, hidden)
         object.__setattr__(record, "__pydantic_fields_set__", hidden)
 
+    def is_plain_write(self, write: Write, adoption: Adoption) -> bool:
+        model = write[1]
+        is_complete = model.__pydantic_extra__ is None and self._is_complete(model)
+        return is_complete and super().is_plain_write(write, adoption)
+
     def check(self, node: Any, change: Change, adoption: Adoption) -> None:
         super().check(node, change, adoption)
-        if node.__pydantic_extra__ is not None or type(node.__pydantic_fields_set__) is not OrderedSet:
+        if node.__pydantic_extra__ is not None or not self._is_complete(node):
             object.__setattr__(node, "__pydantic_fields_set__", self._given(node))
 
 
@@ -377,6 +390,9 @@ class HelperTracker(NodeTracker):
         names = getattr(value, "__struct_fields__", None) or list(vars(value))
         self.check(value, Change((), (), names), adoption)
         return value
+
+    def is_plain_write(self, write: Write, adoption: Adoption) -> bool:
+        return self._values.is_plain_change(ABSENT, getattr(write[1], write[2], None), adoption)
 
     def change_of(self, node: Any, writes: Sequence[Write]) -> Change:
         names = list(dict.fromkeys(write[2] for write in writes))

@@ -9,6 +9,7 @@ from operator import is_
 from types import FrameType
 from typing import Any, Final, Protocol, TypeVar
 
+from raftlog.core.entry import Command
 from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.rollback import mark_rolled_back
@@ -32,6 +33,7 @@ _OK: Final = Kind.OK
 class CallContext(Protocol):
     """What a transaction uses of `Context`."""
 
+    ordinal: int
     _atomic_machine: Any
     _shard: ShardNumbers | None
 
@@ -61,10 +63,11 @@ class TrackedState:
         """Makes the direct calls of a plain instance run one at a time."""
         self.restored: Mapping[str, Any] = {}
         """The values that a restore has assigned, which need no check."""
-        self.versions: dict[str, int] | None = getattr(
-            getattr(machine, "_raftlog_store", None), "versions", None
-        )
+        store = getattr(machine, "_raftlog_store", None)
+        self._versions: dict[str, int] = {} if store is None else store.versions
         """For watched queries: a number for each attribute, which grows whenever the attribute may have changed."""
+        self._written: set[Tracker] | None = None if store is None else set()
+        """The trackers of the nodes that the running command has written, if there are versions."""
         self._owner = type(machine).__name__
         self._owner_id = id(machine)
         initial = {name: getattr(machine, name, ABSENT) for name in self.plan.hints}
@@ -86,6 +89,8 @@ class TrackedState:
     def _start_afresh(self) -> None:
         self.nodes = StoredNodes()
         self.log = self.nodes.log
+        self._plain_commit = Commit(self.nodes)
+        """Serves all commands that have only plain writes."""
         self._members: dict[str, Any] | None = None
         """The instance's members after the last call. None until the state is adopted."""
 
@@ -103,8 +108,10 @@ class TrackedState:
         """Return whether the caller runs within a call of this instance."""
         if running.state is not self or self._call is None:
             return False
+        if not self._is_query:
+            return True
         # An interrupted query may have left its call open.
-        frame: FrameType | None = sys._getframe() if self._is_query else self._call
+        frame: FrameType | None = sys._getframe()
         while frame is not None and frame is not self._call:
             frame = frame.f_back
         return frame is not None
@@ -116,6 +123,26 @@ class TrackedState:
         outer = self._begin(machine, context._shard, is_query=False)
         outer_machine, context._atomic_machine = context._atomic_machine, machine
         try:
+            return self._apply(machine, apply, command, context)
+        finally:
+            self._call, running.state, context._atomic_machine = None, outer, outer_machine
+
+    def apply_run(
+        self, machine: Any, commands: Sequence[Command], context: CallContext, results: list[Result], end: int
+    ) -> None:
+        """Do the work of `StateMachine.apply_run`, with a transaction for each command."""
+        outer, apply = self._begin(machine, context._shard, is_query=False), type(machine).apply
+        outer_machine, context._atomic_machine = context._atomic_machine, machine
+        try:
+            for context.ordinal in range(len(results), end):
+                results.append(self._apply(machine, apply, commands[context.ordinal].body, context))
+        finally:
+            self._call, running.state, context._atomic_machine = None, outer, outer_machine
+
+    def _apply(
+        self, machine: Any, apply: Callable[..., Result], command: bytes, context: CallContext
+    ) -> Result:
+        try:
             if (result := apply(machine, command, context)).kind is _OK:
                 self._finish(machine)
                 return result
@@ -125,8 +152,6 @@ class TrackedState:
             if self.plan.is_complete:
                 mark_rolled_back(error)
             raise
-        finally:
-            self._call, running.state, context._atomic_machine = None, outer, outer_machine
         self._roll_back(machine)
         context.begin_again()
         return result
@@ -161,9 +186,8 @@ class TrackedState:
             return work(*args)
         finally:
             running.state = outer
-            if (
-                self._call is sys._getframe()
-            ):  # otherwise this query was abandoned, and another call may be running
+            # If this query was abandoned, another call may be running.
+            if self._call is sys._getframe():
                 self.end_query(machine)
 
     def end_query(self, machine: Any) -> None:
@@ -182,13 +206,17 @@ class TrackedState:
         self._is_query, self._shard, self._call, running.state = is_query, shard, sys._getframe(1), self
         return None if outer is self else outer
 
-    def prepare(self, machine: Any) -> Commit | None:
+    def prepare(self, machine: Any) -> Commit:
         """Check and adopt what the running command has written. It can still be rolled back. Raises TypeError."""
+        if self._commit is not None:
+            return self._commit
         members, before = self._read(machine), self._members
         assert before is not None, "a call begins with an adopted state"
-        if self._commit is not None or (not self.log.writes and _is_same(members, before)):
+        if self._is_plain(members, before):
+            self._commit = self._plain_commit
             return self._commit
         commit = self._commit = Commit(self.nodes)
+        self._plain_commit = Commit(self.nodes)
         trackers, hints = self._trackers, self.plan.hints
         changed = _changed_names(members, before)
         for name in changed:
@@ -213,13 +241,30 @@ class TrackedState:
             commit.check_changes(roots)
         return commit
 
+    def _is_plain(self, members: dict[str, Any], before: dict[str, Any]) -> bool:
+        """Return whether a command has only stored immutable values that fit as they are, as most commands do."""
+        commit = self._plain_commit
+        if len(members) != len(before):
+            return False
+        for name, value in members.items():
+            if value is not (old := before.get(name, ABSENT)):
+                tracker = self._trackers.get(name)
+                if (
+                    tracker is None
+                    or name in self.plan.keyed
+                    or not tracker.is_plain_change(old, value, commit)
+                ):
+                    return False
+        if self._shard is not None and self._has_foreign_write(self._shard, members):
+            return False
+        return commit.has_only_plain_writes(self.plan.helpers, self._written)
+
     def _finish(self, machine: Any) -> None:
-        if (commit := self.prepare(machine)) is not None:
-            if self.versions is not None:
-                self._raise_versions(self.versions, self._read(machine), commit)
-            commit.finish()
-            self._members = self._read(machine).copy()
-            self._commit = None
+        commit, members = self.prepare(machine), self._read(machine).copy()
+        if self._written is not None:
+            self._raise_versions(self._written, members, commit)
+        commit.finish()
+        self._members, self._commit = members, None
         if self._scanned or self._new_values:
             self._scanned, self._new_values = 0, []
 
@@ -228,6 +273,8 @@ class TrackedState:
             self.log.undo()
         if self._members is not None:
             self._restore_members(machine, self._members)
+        if self._commit is not None:
+            self._plain_commit = Commit(self.nodes)
         self._commit, self._scanned, self._new_values = None, 0, []
 
     @contextmanager
@@ -265,6 +312,13 @@ class TrackedState:
                 "annotate it there, and give it an initial value"
             )
         vars(machine).pop(name, None)
+
+    def _has_foreign_write(self, shard: ShardNumbers, members: Mapping[str, Any]) -> bool:
+        for name in self.plan.keyed:
+            container = members.get(name)
+            if any(write[1] is container and shard.is_foreign(write[2]) for write in self.log.writes):
+                return True
+        return False
 
     def _check_keys(
         self, shard: ShardNumbers, members: Mapping[str, Any], before: Mapping[str, Any], commit: Commit
@@ -305,16 +359,14 @@ class TrackedState:
                 else:
                     del vars(machine)[name]
 
-    def _raise_versions(self, versions: dict[str, int], members: Mapping[str, Any], commit: Commit) -> None:
-        written = {tracker for _, tracker, _ in commit.changes.values()}
-        is_unknown = not all(tracker.is_exclusive for tracker in written)
+    def _raise_versions(self, written: set[Tracker], members: Mapping[str, Any], commit: Commit) -> None:
+        """Count a change of each attribute that was assigned, or that has values of a type that was written."""
+        before, versions = self._members or {}, self._versions
+        written.update(tracker for _, tracker, _ in commit.changes.values())
         for name, trackers in self._nested_trackers.items():
-            if (
-                is_unknown
-                or members.get(name) is not (self._members or {}).get(name)
-                or not written.isdisjoint(trackers)
-            ):
+            if members.get(name) is not before.get(name) or not written.isdisjoint(trackers):
                 versions[name] = versions.get(name, 0) + 1
+        written.clear()
 
     @cached_property
     def _nested_trackers(self) -> dict[str, set[Tracker]]:
@@ -392,8 +444,7 @@ class TrackedState:
             running.state = outer
         self.log.writes.clear()
         self._members = self._read(machine).copy()
-        for name in self.plan.hints if self.versions is not None else ():
-            self.versions[name] = self.versions.get(name, 0) + 1  # type: ignore[index, union-attr]
+        self._versions.update({name: self._versions.get(name, 0) + 1 for name in self.plan.hints})
 
     def _adopt_initial(self, name: str, value: Any, commit: Commit, *, is_strict: bool) -> Any:
         mark = len(self.log.writes)
@@ -440,7 +491,9 @@ def idle_state(machine: Any, level: int | None = None) -> TrackedState | None:
 
     `level` is the feature level of a command.
     """
-    if (state := tracked_state(machine)) is None or (running.state is state and state.is_in_call()):
+    if (state := running.state) is not None and state._owner_id == id(machine) and state.is_in_call():
+        return None
+    if (state := tracked_state(machine)) is None:
         return None
     if level is not None and level != state.level:
         state.set_level(machine, level)

@@ -19,11 +19,14 @@ from msgspec import inspect as shapes
 
 from raftlog.machine.tracking.adoption import Adoption
 from raftlog.machine.tracking.containers import plain_class
+from raftlog.machine.tracking.undo_log import ABSENT
 from raftlog.machine.values.codec import STATE, Codec, codec_of
 from raftlog.machine.values.nodes import classes_of
+from raftlog.machine.values.object_fields import SCALAR_TYPES
 from raftlog.machine.values.ordered_sets import OrderedFrozenSet, in_order
 
 NO_ENCODING: Final = (TypeError, ValueError, OverflowError)
+_FLAT: Final = SCALAR_TYPES | {type(ABSENT)}
 _ALWAYS_RESTORED: Final = frozenset((type(None), bool, float, bytes, Decimal, UUID, date, timedelta))
 """The classes of which every value survives a snapshot."""
 
@@ -74,10 +77,12 @@ class Tracker:
             )
         return adopted
 
-    def fits(self, value: Any, adoption: Adoption) -> bool:
-        """Return whether a value without nodes can be stored as it is."""
+    def is_plain_change(self, old: Any, new: Any, adoption: Adoption) -> bool:
+        """Return whether `new` can replace `old` as it is, and no node comes or goes. Either may be `ABSENT`."""
+        if self.has_nodes and not (type(old) in _FLAT and type(new) in _FLAT):
+            return False
         try:
-            return self.adopt(value, adoption) is value
+            return new is ABSENT or self.adopt(new, adoption) is new
         except Unstorable:
             return False
 
@@ -302,3 +307,6 @@ class UncheckedTracker(Tracker):
 
     def adopt_key(self, key: Any, adoption: Adoption) -> Any:
         return key
+
+    def is_plain_change(self, old: Any, new: Any, adoption: Adoption) -> bool:
+        return type(new) not in self.adopters

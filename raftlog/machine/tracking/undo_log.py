@@ -4,7 +4,12 @@ import threading
 from collections import deque
 from typing import Any, Final, TypeAlias
 
-ABSENT: Final[Any] = object()
+
+class _Absent:
+    pass
+
+
+ABSENT: Final[Any] = _Absent()
 """Stands for the value of a key or an attribute that does not exist."""
 
 Write: TypeAlias = tuple[Any, ...]
@@ -22,7 +27,7 @@ class UndoLog:
     def __init__(self) -> None:
         self.writes: list[Write] = []
         self.disordered: dict[int, list[Any]] = {}
-        """For each dict that an undo has left out of order, by id: the dict, and then its items in the right order."""
+        """For each dict that an undo has left out of order, by id: the dict, and then its keys and values in order."""
 
     def undo(self, mark: int = 0) -> None:
         """Undo all writes except the first `mark`, newest first."""
@@ -33,8 +38,8 @@ class UndoLog:
             writes.pop()
         for key, repair in list(self.disordered.items()):
             if len(repair) == 1:
-                repair.append(repair[0]._items_in_order())
-            repair[0]._refill(repair[1])
+                repair.append(repair[0]._in_order())
+            repair[0]._refill(zip(*repair[1], strict=True))
             del self.disordered[key]
 
     @property

@@ -121,7 +121,7 @@ def places_of(node: Any, roots: Mapping[str, Any], count: int = 1) -> list[str]:
         value, _, _ = step = waiting.popleft()
         if value is node:
             places.append(_path(step))
-        elif (form := form_of(type(value))) is not None and id(value) not in seen:
+        if (form := form_of(type(value))) is not None and id(value) not in seen:
             seen.add(id(value) if form.is_node else 0)
             keys = dict.keys(value) if isinstance(value, dict) else form.names or range(budget)
             pairs = list(islice(zip(form.parts(value), keys, strict=False), budget))

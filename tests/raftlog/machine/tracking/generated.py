@@ -278,7 +278,9 @@ def _checking(self):
 
 def _model(name, hints, **config):
     fields = {field: (hint, ...) for field, hint in hints.items()} | {"unset": (int, 0)}
-    return pydantic.create_model(name, __config__=pydantic.ConfigDict(arbitrary_types_allowed=True, **config), **fields)
+    return pydantic.create_model(
+        name, __config__=pydantic.ConfigDict(arbitrary_types_allowed=True, **config), **fields
+    )
 
 
 def _private_model(name, hints):
@@ -287,7 +289,10 @@ def _private_model(name, hints):
         "_seen": pydantic.PrivateAttr(default_factory=list),
     }
     return type(
-        name, (pydantic.BaseModel,), members | {"model_config": {"extra": "allow", "arbitrary_types_allowed": True}, "__module__": __name__}
+        name,
+        (pydantic.BaseModel,),
+        members
+        | {"model_config": {"extra": "allow", "arbitrary_types_allowed": True}, "__module__": __name__},
     )
 
 

@@ -1,0 +1,53 @@
+"""A tracked container looks and fails like the plain container. `test_state_generated` covers the writes."""
+
+import copy
+import dataclasses
+import pickle
+from collections import Counter, OrderedDict, defaultdict, deque
+
+import pytest
+from sortedcontainers import SortedDict, SortedList
+
+from raftlog.machine.tracking.containers import Tracked
+from raftlog.machine.values.ordered_sets import OrderedSet
+from tests.raftlog.machine.tracking.support import Node, machine_with
+
+CONTAINERS = [
+    *[(dict[int, int], cls({2: 1, 1: 2})) for cls in (dict, Counter, OrderedDict, SortedDict)],
+    (dict[int, int], defaultdict(int, {2: 1})),
+    *[(list[int], each) for each in ([2, 1], deque([2, 1], 2), SortedList([2, 1]))],
+    (set[int], OrderedSet([2, 1])),
+]
+EXPRESSIONS = [
+    "repr(x)", "x.copy()", "copy.copy(x)", "copy.deepcopy(x)", "pickle.loads(pickle.dumps(x))", "x | x", "x + x",
+    "x * 2", "x[:1]", "dataclasses.asdict(Holder(x)).keys()", "x.pop(7)", "x.pop(7, None)", "x.remove(7)", "x[7]",
+    "x.__delitem__(7)", "x.__setitem__(7, 1)", "x.insert(9, 1)", "x.add([])", "x.update(x)", "x.extend(x)",
+    "x.__imul__(2)", "x.__ior__([(1, 1)])", "x.clear() or x.pop()", "x.clear() or x.popitem()", "x.popitem()",
+    "x.clear() or x.popleft()", "x.move_to_end(7)", "x.__setitem__(slice(None, None, 2), [5])", "x.setdefault(2)",
+    "x.update(other=1, self=2)", "x.sort(reverse=True)", "x.rotate(7)", "x.most_common()", "x.fromkeys([1])",
+]  # fmt: skip
+
+
+@dataclasses.dataclass
+class Holder:
+    value: object
+
+
+def outcome(expression, container):
+    names = {"x": container, "copy": copy, "pickle": pickle, "dataclasses": dataclasses, "Holder": Holder}
+    try:
+        result = eval(expression, names)
+    except Exception as error:  # noqa: BLE001
+        return type(error), repr(container)
+    assert result is container or not isinstance(result, Tracked)
+    return repr(result), repr(container)
+
+
+@pytest.mark.parametrize("hint, plain", CONTAINERS, ids=[type(plain).__name__ for _, plain in CONTAINERS])
+def test_a_tracked_container_acts_as_the_plain_container_and_is_restored_afterwards(hint, plain):
+    node = Node(machine_with(value=(hint, lambda: copy.copy(plain))))
+    assert isinstance(node.state.value, Tracked)
+    for expression in EXPRESSIONS:
+        got = node.look(lambda shop: outcome(expression, shop.value))  # noqa: B023
+        assert got == repr(outcome(expression, copy.copy(plain))), expression
+        assert repr(node.state.value) == repr(plain), expression

@@ -1,0 +1,28 @@
+import subprocess
+import sys
+
+_PROGRAM = """
+import builtins, pickle
+from math import copysign, isclose
+from raftlog.util.redirect import is_redirected, redirect
+
+def close(a, b):
+    return isclose(a, b, rel_tol=0.5), copysign(a, b)
+
+for _ in range(1000):  # the interpreter specializes these calls
+    assert close(2, 3) == (True, 2)
+documentation = isclose.__doc__
+builtins.id = lambda value: 0
+for function in (isclose, copysign):
+    assert not is_redirected(function)
+    redirect(function, lambda original: lambda *args, **options: [original(*args, **options)])
+    assert is_redirected(function)
+for _ in range(1000):
+    assert close(2, 3) == ([True], [2])
+assert (isclose.__name__, isclose.__doc__) == ("isclose", documentation)
+assert pickle.loads(pickle.dumps(isclose)) is isclose
+"""
+
+
+def test_earlier_references_and_specialized_calls_follow_a_redirection():
+    subprocess.run([sys.executable, "-c", _PROGRAM], check=True)
