@@ -143,7 +143,6 @@ def measure(entries: int) -> dict[str, float]:
     figures["fail after removing a key"] = _seconds(
         lambda: large.apply([encode_call(Orders.fail_to_remove, f"order {next(numbers) - entries}")]), 3
     )
-    del large
     figures["bytes for each object"] = _restored_bytes(chunks) / entries
     return figures
 

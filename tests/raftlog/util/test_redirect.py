@@ -1,3 +1,5 @@
+"""Redirecting a built-in function, also for code that already refers to it."""
+
 import subprocess
 import sys
 

@@ -192,10 +192,10 @@ def _change_set(item, members, rng):
         lambda _: members.discard(old),
         lambda _: old in members and members.remove(old),
     ]
-    for name in ("update", "difference_update", "intersection_update", "symmetric_difference_update"):
-        steps.append(lambda _, name=name: getattr(members, name)(in_order(others)))
-    for name in ("__ior__", "__iand__", "__isub__", "__ixor__"):
-        steps.append(lambda _, name=name: getattr(members, name)(others))
+    updates = "update", "difference_update", "intersection_update", "symmetric_difference_update"
+    steps += (lambda _, name=name: getattr(members, name)(in_order(others)) for name in updates)
+    operators = "__ior__", "__iand__", "__isub__", "__ixor__"
+    steps += (lambda _, name=name: getattr(members, name)(others) for name in operators)
     rng.choice(steps)(new)
     return members | others if rng.random() < 0.1 else members
 
@@ -381,7 +381,7 @@ def generate_attribute(rng):
     item, key = generate_type(rng, 1), rng.choice([INT, STR])
 
     def special(kind, create):
-        return Type(kind.hint, lambda _: create(), lambda value, rng: kind.change(value, rng))
+        return Type(kind.hint, lambda _: create(), lambda value, rng: kind.change(value, rng))  # noqa: PLW0108
 
     makers = [
         lambda: special(dict_of(key, list_of(item)), lambda: collections.defaultdict(list)),

@@ -27,6 +27,7 @@ from tests.raftlog.machine.tracking.support import Node, machine_with, then_reje
 
 T = TypeVar("T")
 OSLO = ZoneInfo("Europe/Oslo")
+NAIVE = datetime(2030, 1, 1)  # noqa: DTZ001
 
 
 @dataclass
@@ -99,7 +100,7 @@ MISTYPED = [
     (int, int, assign(2**64), "at most 64 bits"),
     (int, int, assign(-(2**63) - 1), "at most 64 bits"),
     (str, str, assign("\ud800"), "Shop.value cannot hold"),
-    (date, lambda: date.min, assign(datetime.min), "Shop.value cannot hold"),
+    (date, lambda: date.min, assign(NAIVE), "Shop.value cannot hold"),
     (Literal["on"], lambda: "on", assign("off"), "cannot hold 'off'"),
     (Annotated[int, msgspec.Meta(ge=0)], int, assign(-1), "cannot hold -1"),
     (
@@ -160,7 +161,7 @@ MISTYPED = [
         lambda s: setattr(s.value, "default_factory", None),
         "set the factory",
     ),
-    (datetime, lambda: datetime.min, assign(datetime(2030, 1, 1, tzinfo=Summer())), "use zoneinfo.ZoneInfo"),
+    (datetime, lambda: NAIVE, assign(datetime(2030, 1, 1, tzinfo=Summer())), "use zoneinfo.ZoneInfo"),
     (int, int, lambda s: setattr(s, "valeu", 1), "Shop.valeu is set but not annotated"),
     (int, int, lambda s: delattr(s, "value"), "Shop.value is part of the state"),
 ]
@@ -191,9 +192,9 @@ def test_a_value_that_a_restart_would_not_bring_back_fails_the_command(hint, mak
         (list[Sloppy], list, [Sloppy()], [Sloppy()]),
         (Any, dict, {"a": (1, Size.SMALL)}, {"a": [1, "small"]}),
         (dict[str, list[int]], lambda: defaultdict(list), {"a": [1]}, defaultdict(list, a=[1])),
-        (list[datetime], list, *[[datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=OSLO), datetime.min]] * 2),
+        (list[datetime], list, *[[datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=OSLO), NAIVE]] * 2),
         (dict[datetime, time], dict, *[{datetime(2030, 7, 1, tzinfo=OSLO): time(9, tzinfo=OSLO)}] * 2),
-        (Box[datetime], lambda: Box(datetime.min), *[Box(datetime(2030, 7, 1, tzinfo=OSLO))] * 2),
+        (Box[datetime], lambda: Box(NAIVE), *[Box(datetime(2030, 7, 1, tzinfo=OSLO))] * 2),
         (datetime, lambda: None, *[datetime(2030, 1, 1, tzinfo=timezone(timedelta(hours=2)))] * 2),
         (datetime, lambda: None, datetime(2030, 1, 1, fold=1, tzinfo=UTC), datetime(2030, 1, 1, tzinfo=UTC)),
     ],

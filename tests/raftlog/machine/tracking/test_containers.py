@@ -2,7 +2,7 @@
 
 import copy
 import dataclasses
-import pickle
+import pickle  # noqa: TID251 - users may
 from collections import Counter, OrderedDict, defaultdict, deque
 
 import pytest
@@ -36,7 +36,7 @@ class Holder:
 def outcome(expression, container):
     names = {"x": container, "copy": copy, "pickle": pickle, "dataclasses": dataclasses, "Holder": Holder}
     try:
-        result = eval(expression, names)
+        result = eval(expression, names)  # noqa: S307
     except Exception as error:  # noqa: BLE001
         return type(error), repr(container)
     assert result is container or not isinstance(result, Tracked)

@@ -1,7 +1,7 @@
-"""The beginning and the end of calls: effects, savepoints, plain instances, ready-made bases and the rise of the level."""
+"""How calls begin and end: effects, savepoints, plain instances, ready-made bases and the rise of the level."""
 
 import copy
-import pickle
+import pickle  # noqa: TID251 - as process pools do
 import random
 import sys
 import weakref
@@ -270,7 +270,8 @@ class Desk(Machine):
 
 def test_a_plain_instance_gives_the_results_and_errors_of_a_cluster():
     desk = Desk()
-    assert (desk.add(0, "a"), lines := desk.sorted_lines(0)) == (2, ["a", "first"])
+    count, lines = desk.add(0, "a"), desk.sorted_lines(0)
+    assert (count, lines) == (2, ["a", "first"])
     with pytest.raises(Full) as error:
         desk.add(0, "b")
     assert error.value.lines == ["first", "a", "b"]
@@ -293,7 +294,8 @@ def test_a_test_may_change_a_plain_instance_between_calls():
 
 
 @pytest.mark.parametrize(
-    "duplicate", [copy.copy, copy.deepcopy, lambda desk: pickle.loads(pickle.dumps(desk))]
+    "duplicate",
+    [copy.copy, copy.deepcopy, lambda desk: pickle.loads(pickle.dumps(desk))],  # noqa: S301
 )
 def test_a_copy_of_an_instance_has_its_own_transactions(duplicate):
     (desk := Desk()).place(1, Order())
