@@ -18,7 +18,7 @@ from typing import TypeVar
 
 import msgspec
 
-from raftlog.core.versions import CHECKS_UPDATES, COMMANDS_ARE_ATOMIC, LIMITS_CACHES
+from raftlog.core.versions import CHECKS_UPDATES, LIMITS_CACHES
 from raftlog.machine.applying.mistyped_fields import MistypedFields
 from raftlog.machine.applying.partial_updates import partial_updates_of
 from raftlog.machine.applying.state_classes import state_classes, with_bases
@@ -134,9 +134,8 @@ class Isolation:
         if self._caches is not None:
             self._caches.clear()
         if self._updates is not None and self.mistyped is not None and self._level() >= CHECKS_UPDATES:
-            mistyped = self.mistyped if self._level() < COMMANDS_ARE_ATOMIC else None
             return self._updates.run(
-                partial(self._run, self._shared, self._command_depth, work, args), mistyped
+                partial(self._run, self._shared, self._command_depth, work, args), self.mistyped, self._level
             )
         return self._run(self._shared, self._command_depth, work, args)
 

@@ -3,9 +3,9 @@
 `model_copy`, `model_construct`, `dataclasses.replace`, `setattr` and their like take any value for any field. A dict
 in place of a nested model would leave a state that no snapshot can hold, or that has other types after a restart.
 Searching the state after each command would take too long, so `PartialUpdates` wraps these operations instead. A
-wrapper converts each new value to the type of its field. If that fails, the wrapper reports the field to
-`MistypedFields`, or raises TypeError in the command's own line at levels before `JUDGES_FINAL_STATE`. Outside
-`PartialUpdates.run`, the wrappers change nothing.
+wrapper converts each new value to the type of its field. If that fails, the commit judges the value. In old logs, the
+wrapper reports the field to `MistypedFields` instead, or raises TypeError in the command's own line at levels before
+`JUDGES_FINAL_STATE`. Outside `PartialUpdates.run`, the wrappers change nothing.
 """
 
 import dis
@@ -24,6 +24,7 @@ from uuid import UUID
 
 import msgspec
 
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
 from raftlog.machine.applying.error_handlers import ErrorHandlers
 from raftlog.machine.applying.mistyped_fields import MistypedFields, Update
 from raftlog.machine.applying.state_classes import MISSING, ClassFields, state_classes
@@ -50,8 +51,13 @@ _LIBRARIES: Final = ("raftlog.", "pydantic.", "copy.")
 class _Running(threading.local):
     updates: "PartialUpdates | None" = None
     mistyped = MistypedFields()
-    has_commit = False
-    """Whether a commit judges the values that cannot be converted at once."""
+    level: Callable[[], int] = staticmethod(lambda: LEVEL)
+    """Returns the feature level, which may rise in the same entry as a migration runs."""
+
+    @property
+    def has_commit(self) -> bool:
+        """Whether a commit judges the values that cannot be converted at once."""
+        return self.level() >= COMMANDS_ARE_ATOMIC
 
 
 _running = _Running()
@@ -112,18 +118,16 @@ class PartialUpdates:
         is_statement = caller.f_code.co_code[caller.f_lasti] == _STORE_ATTR
         return not is_statement and caller.f_globals.get("__name__") in self._modules
 
-    def run(self, work: Callable[[], R], mistyped: MistypedFields | None) -> R:
+    def run(
+        self, work: Callable[[], R], mistyped: MistypedFields | None, level: Callable[[], int] = lambda: LEVEL
+    ) -> R:
         """Run commands on this thread, and convert their updates. Only old feature levels need `mistyped`."""
-        previous = _running.updates, _running.mistyped, _running.has_commit
-        _running.updates, _running.mistyped, _running.has_commit = (
-            self,
-            mistyped or _Running.mistyped,
-            not mistyped,
-        )
+        previous = _running.updates, _running.mistyped, _running.level
+        _running.updates, _running.mistyped, _running.level = self, mistyped or _Running.mistyped, level
         try:
             return work()
         finally:
-            _running.updates, _running.mistyped, _running.has_commit = previous
+            _running.updates, _running.mistyped, _running.level = previous
 
     def postpone(
         self,
