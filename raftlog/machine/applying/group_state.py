@@ -17,7 +17,7 @@ from raftlog.core.deployment import Code, Deployment
 from raftlog.core.digests import Origin
 from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import NOTHING, EntryId, GroupId, Index, Micros
-from raftlog.core.versions import COMPOSES_STATE, SHARES_FILES, SHARES_TABLES, Versions
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, COMPOSES_STATE, SHARES_FILES, SHARES_TABLES, Versions
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.isolation import Isolation
 from raftlog.machine.builtin.sessions import SessionLimits
@@ -35,8 +35,9 @@ from raftlog.machine.saving.stream_format import (
     write_stream,
 )
 from raftlog.machine.seal import Seal
-from raftlog.machine.state_kinds import access_to, prepare_calls
+from raftlog.machine.state_kinds import access_to, prepare_calls, unwrapped_machine
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.tracking.value_tree import fill_defaults
 from raftlog.machine.typed_machine import Machine
 from raftlog.util.text import describe_error
 
@@ -200,6 +201,11 @@ def rebuild(
             _restore_machine(machine, class_version, iter((head.extension,)), machine.restore)
         elif not composed and versions.level < COMPOSES_STATE:
             missing = state.extension_names
+    # As in a takeover, a field that other code lacked gets its present default for good.
+    is_foreign = head.deployment is not None and not is_own(head.deployment.code)
+    if is_foreign and versions.level >= COMMANDS_ARE_ATOMIC and state is not None:
+        inner = unwrapped_machine(machine)
+        fill_defaults([getattr(inner, name, None) for name in state.names if name not in state.table_names])
     prepare_calls(machine, only_restored=True)
     origin = _origin_after(head.origin, class_versions.code, head.at.index)
     failed = head.failed_migration or class_versions.failed_migration(machine, versions.command_version)

@@ -90,13 +90,13 @@ class AttributeTakeover:
 
     def restore_whole(self, machine: StateMachine, name: str, data: Data) -> Data | None:
         """Restore one attribute. Return the data that it has come from, or None if it keeps its initial value."""
+        return self.with_repair(name, data, partial(self.restore_as_is, machine, name))
 
-        def restore(value: Data) -> None:
-            self._saving.restore(machine, (map_head(1), _encode(name), value))
-            if self._level >= COMMANDS_ARE_ATOMIC and name not in self._saving.table_names:
-                fill_defaults(getattr(machine, name, None))
-
-        return self.with_repair(name, data, restore)
+    def restore_as_is(self, machine: StateMachine, name: str, data: Data) -> None:
+        """Restore one attribute without repairs. A new field keeps the default that it gets now."""
+        self._saving.restore(machine, (map_head(1), _encode(name), data))
+        if self._level >= COMMANDS_ARE_ATOMIC and name not in self._saving.table_names:
+            fill_defaults(getattr(machine, name, None))
 
     def with_repair(self, name: str, data: Data, use: Callable[[Data], None]) -> Data | None:
         """Pass an attribute to `use`, again without its mistyped values if that fails. Return what was used."""

@@ -239,7 +239,7 @@ class Takeover:
                     from raftlog.machine.atomic.conversion import encode_as_dict
 
                     rows = b"".join(encode_as_dict(head.totals.rows, batches, saving.saved_types[name]))
-                    saving.restore(machine, (map_head(1), _encode(name), rows))
+                    attributes.restore_as_is(machine, name, rows)
                     attributes.compare_whole(machine, name, rows)
                 else:
                     gone[name] = _encode(head.totals)
