@@ -5,7 +5,8 @@ Writing a state machine:
 - `state_machine`: the byte-level interface `StateMachine`, and the `Context` of a command.
 - `typed_machine`, `method`, `inheritance`: `Machine`, whose typed methods are commands and queries.
 - `reserved_names`: the helpers and attributes of a class that shadow what raftlog uses.
-- `atomic`: `Table`, and commands that roll back.
+- `tracking`: the write barrier, which makes every call a transaction on live attributes.
+- `atomic`: `Table`, whose rows are bytes between calls.
 - `errors`, `event`, `timer_requests`: declared errors, events and timers.
 - `handler`: functions that receive events on the leader.
 - `protocols`, `local_failure`: optional interfaces, such as for state that lives in files.

@@ -8,13 +8,16 @@
 - `faults`: decides whether an exception becomes a result or stops the replica.
 - `isolation`: gives the user's code the same interpreter settings on every thread.
 - `partial_updates`, `state_classes`: convert what `model_copy`, `replace` and `setattr` put into the state's objects.
-- `error_handlers`: whether the running line is under a handler of TypeError.
-- `stray_values`: mistyped values that a command has spread to other places.
-- `mistyped_fields`, `state_search`: undo such an update if a command leaves its mistyped value in the state.
-- `default_dicts`: removes the keys that a query adds by reading a `defaultdict`.
 - `class_versions`: which version of the user's class runs.
 - `group_state`, `snapshot_check`: write and restore a snapshot, and verify a new one.
 - `live_rows`: rewrites a snapshot without the files of its tables, for backups and archives.
 - `state_parts`, `state_digests`: hash the state, so that replicas can compare it.
 - `class_check`: rejects a class whose state a restart would lose, and warns of other mistakes.
+
+These modules serve only the replay of feature levels below `COMMANDS_ARE_ATOMIC`, which have no write barrier:
+
+- `mistyped_fields`, `state_search`: undo a partial update if a command leaves its mistyped value in the state.
+- `stray_values`: mistyped values that a command has spread to other places.
+- `error_handlers`: whether the running line is under a handler of TypeError.
+- `default_dicts`: removes the keys that a query adds by reading a `defaultdict`.
 """

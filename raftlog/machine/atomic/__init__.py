@@ -1,11 +1,15 @@
-"""Atomic classes, whose commands roll back, and their tables. Between two calls, their state exists only as bytes.
+"""Tables, whose rows exist only as bytes between two calls.
+
+In this package, an atomic class is one with a `Store`: the class has a table, or says `atomic=True`. Its other
+attributes are live objects under the write barrier of `raftlog.machine.tracking`. They are bytes only for the replay of
+feature levels 10 and 11.
 
 - `table`: `Table`, the mapping that users see.
 - `wiring`: turns a class's attributes into descriptors, and its methods into transactions.
 - `state`: the snapshots and migrations of such a class.
 - `conversion`: converts stored rows to other types, and between tables and dicts.
-- `store`: the encoded state of one instance, and the beginning and end of its calls.
-- `transaction`: the objects that one call has fetched or assigned.
+- `store`: the tables of one instance, and the beginning and end of its calls.
+- `transaction`: the rows that one call has fetched or assigned.
 - `sweeping`, `level10`: when a long call forgets rows, now and in old logs.
 - `savepoints`, `object_image`: roll back a block within a call, and restore its objects in place.
 - `access`: reads, measures, divides and releases a state between calls.

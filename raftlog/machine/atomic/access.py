@@ -1,4 +1,4 @@
-"""The `StateAccess` of atomic classes, which works on the `Store`, mostly without decoding values."""
+"""The `StateAccess` of atomic classes, which works on the `Store`, mostly without decoding rows."""
 
 import weakref
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
@@ -39,7 +39,7 @@ T = TypeVar("T")
 
 
 class AtomicAccess(StateAccess):
-    """The access to an instance whose attributes and tables are bytes between calls."""
+    """The access to an instance whose tables are bytes between calls, as are its attributes at levels 10 and 11."""
 
     def __init__(self, machine: StateMachine) -> None:
         self.machine = machine

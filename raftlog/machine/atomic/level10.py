@@ -93,7 +93,7 @@ class Level10Transaction(Transaction):
                 list(held := opened.held), find_unreachable(list(held.values()), may_share=False)
             ):
                 with suppress(TableLimitExceeded):  # the end of the command raises it again
-                    if self._try_encoding(table.type, key, held[key]) is held[key].stored:
+                    if self._try_encoding(table, key, held[key]) is held[key].stored:
                         del held[key]
             self._max_held += 2 * len(held)
 
@@ -103,7 +103,7 @@ class Level10Transaction(Transaction):
         size = changed_size = changed_rows = 0
         for table, opened in self._tables.items():
             for key, slot in opened.slots.items():
-                data = self._try_encoding(table.type, key, slot)
+                data = self._try_encoding(table, key, slot)
                 size += (row_size := ROW_OVERHEAD + len(key) + len(data or b""))
                 if slot.is_assigned or data is not slot.stored:
                     changed_size, changed_rows = changed_size + row_size, changed_rows + 1
@@ -115,11 +115,11 @@ class Level10Transaction(Transaction):
             self._estimate = changed_size // changed_rows - ROW_OVERHEAD
         return candidates, size
 
-    def _try_encoding(self, table: TableType, key: bytes, slot: Slot) -> bytes | None:
+    def _try_encoding(self, table: StoredTable, key: bytes, slot: Slot) -> bytes | None:
         """Return a row's present bytes. They are empty for an invalid value, which the call may still correct."""
         try:
             if slot.is_assigned and slot.value is not ABSENT and self.mode is not Mode.BULK:
-                return table.values.encode(slot.value)  # only the size matters
+                return table.type.values.encode(slot.value)  # only the size matters
             return self._encoded(table, key, slot)
         except (MemoryError, RecursionError, TableLimitExceeded):
             raise

@@ -1,4 +1,6 @@
-"""`Savepoint`: the block of `Context.savepoint`, which rolls back a part of a call.
+"""`Savepoint`: the block of `Context.savepoint`, which rolls back the rows that a part of a call has changed.
+
+The write barrier rolls back live attributes. At feature level 11, this block rolls back the decoded attributes too.
 
 A change in place leaves no trace, so a block needs an image of each object that the call could change. An image of all
 open rows at each start would make a loop of blocks quadratic. So rows are of two kinds:

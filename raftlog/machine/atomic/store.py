@@ -12,7 +12,7 @@ from raftlog.machine.atomic.key_codec import KeyCodec
 from raftlog.machine.atomic.level10 import Level10Transaction
 from raftlog.machine.atomic.record_file import TableFiles
 from raftlog.machine.atomic.rows import Rows, RowsView, Totals
-from raftlog.machine.atomic.sweeping import SweepingTransaction
+from raftlog.machine.atomic.sweeping import LosslessTransaction, SweepingTransaction
 from raftlog.machine.atomic.transaction import ABSENT, Mode, StoredTable, TableType, Transaction
 from raftlog.machine.atomic.value_codec import ValueCodec
 from raftlog.machine.local_failure import LocalFailure
@@ -35,7 +35,8 @@ class Store:
     Code outside any call, such as `__init__` or a unit test, uses a standing transaction, which is stored before the
     next call or capture. Other threads may read only `attributes`, the totals of the tables and `files.failure`.
 
-    Invariant: no object outlives its call, so a replica that has restored a snapshot has exactly the same state.
+    Invariant: no object that the store has decoded for a call outlives that call, so a replica that has restored a
+    snapshot has exactly the same rows.
     """
 
     def __init__(self, codecs: Mapping[str, ValueCodec], tables: Mapping[str, TableType]) -> None:
@@ -49,7 +50,7 @@ class Store:
         self.level = LEVEL
         self.limit = 0
         """The `Context.table_limit` for the next `run`. Hooks and migrations have none."""
-        self._kind: type[Transaction] = SweepingTransaction
+        self._kind: type[Transaction] = LosslessTransaction
         # `__init__` runs before the feature level is known, and must build the same state in every release.
         self._standing: Transaction = Level10Transaction(Mode.BULK)
         self.transaction: Transaction = self._standing
@@ -68,7 +69,10 @@ class Store:
     def set_level(self, machine: object, level: int) -> None:
         """Run the following calls at this feature level, and move the attributes to where that level keeps them."""
         self.level, members = level, vars(machine)
-        self._kind = SweepingTransaction if level >= STORES_WHOLE_ROWS else Level10Transaction
+        if level >= COMMANDS_ARE_ATOMIC:
+            self._kind = LosslessTransaction
+        else:
+            self._kind = SweepingTransaction if level >= STORES_WHOLE_ROWS else Level10Transaction
         if level < COMMANDS_ARE_ATOMIC and not self.has_attributes:
             self.has_attributes = True
             for name in filter(members.__contains__, self._codecs):
@@ -139,7 +143,7 @@ class Store:
                 raise LocalFailure(self.files.failure)
 
     def detached_copy(self) -> "Store":
-        """Return a store with the last command's attributes, and only the sizes of the tables. For any thread."""
+        """Return a store with the last command's encoded attributes and only the tables' sizes. For any thread."""
         detached = Store(self._codecs, {})
         detached.has_attributes = self.has_attributes
         initial = self._standing.attributes.copy()  # a new instance has stored nothing yet

@@ -7,14 +7,16 @@ Every few megabytes, a sweep compares the open rows with their stored bytes:
     referenced   is unchanged, but the call could change it    is held, and compared again at later sweeps
     any other                                                  is forgotten
 
-Only fetching a lost row fails, so a single pass over a table of any size succeeds.
+Only fetching a lost row fails, so a single pass over a table of any size succeeds. A row that its transaction would
+reject counts as changed, because the call may still correct the row.
 """
 
 import copy
 import sys
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import compress, starmap
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, ClassVar, Final, NamedTuple, TypeAlias
 
 from xxhash import xxh3_64_intdigest, xxh3_128_digest
 
@@ -50,6 +52,7 @@ class SweepingTransaction(Transaction):
 
     __slots__ = ("_lost", "_measured", "_sweeps", "_unmeasured")
     is_strict = True
+    is_lossless: ClassVar[bool] = False
 
     def __init__(self, mode: Mode) -> None:
         Transaction.__init__(self, mode)
@@ -164,7 +167,9 @@ class SweepingTransaction(Transaction):
             if self.mode is Mode.BULK:
                 altered[table] = self._forget_unchanged(table, self._store_early(table, changed))
             else:
-                altered[table] = {key: slot for key, slot in changed.items() if self._is_altered(table, slot)}
+                altered[table] = {
+                    key: slot for key, slot in changed.items() if self._is_altered(table, key, slot)
+                }
             size += _size({key: slot for key, slot in opened.slots.items() if not slot.stored})
             self._check_size(table, size)
         if self.savepoints is not None:
@@ -200,7 +205,7 @@ class SweepingTransaction(Transaction):
             slot.due = self._sweeps + slot.pause
         opened.held |= rows
 
-    def _is_altered(self, table: StoredTable, slot: Slot) -> bool:
+    def _is_altered(self, table: StoredTable, key: bytes, slot: Slot) -> bool:
         """Measure a row that may differ from its stored bytes, and return whether none of its changes need storing."""
         codec = table.type.values
         data = _try(codec.encode, slot.value)
@@ -210,14 +215,17 @@ class SweepingTransaction(Transaction):
         # A command may shrink more bytes than would fit into memory, so a changed row keeps only their digest.
         slot.digest = slot.digest or xxh3_128_digest(slot.stored or b"")
         is_same = data is not None and xxh3_128_digest(data) == slot.digest
-        slot.stored = (is_same and _try(lambda value: codec.to_store(value, data, True), slot.value)) or b""
+        slot.stored = (is_same and _try(partial(self._to_store, table, key, stored=data), slot.value)) or b""
+        if self.is_lossless and is_same and not slot.stored and codec.find_unstored is not None:
+            # The row is rejected for its unstored attributes, which only the limit for changes can now bound.
+            slot.size += sum(large_attributes(codec.find_unstored(slot.value)).values())
         return bool(slot.stored)
 
     def _store_early(self, table: StoredTable, rows: _Slots) -> _Slots:
         """Store the valid rows, and return those that exist. The call may still correct the invalid rows."""
-        opened, codec, stored, excess = self._tables[table], table.type.values, _Slots(), 0
+        opened, stored, excess = self._tables[table], _Slots(), 0
         for key, slot in sorted(rows.items()):
-            data = _try(lambda value: codec.to_store(value, None, True), slot.value)
+            data = _try(partial(self._to_store, table, key, stored=None), slot.value)
             if data is None or len(data) > limits.MAX_ROW_BYTES:
                 slot.stored = slot.stored and b""
                 if data and (excess := excess + len(data)) > limits.MAX_CHANGED_BYTES:
@@ -285,6 +293,19 @@ class SweepingTransaction(Transaction):
         for held, key in compress(rows, unreachable):
             del held[key]
         self._max_held = transaction.SWEEP_BYTES + 2 * sum(_size(each.held) for each in tables.values())
+
+
+class LosslessTransaction(SweepingTransaction):
+    """A transaction from the feature level `COMMANDS_ARE_ATOMIC` on, which rejects a row that would lose a change."""
+
+    __slots__ = ()
+    is_lossless = True
+
+    def _to_store(self, table: StoredTable, key: bytes, value: Any, stored: bytes | None) -> bytes:
+        # The slot drops the old bytes in an assignment or a sweep, and the outcome must depend on neither.
+        return table.type.values.to_store(
+            value, stored, True, is_lossless=True, read_old=lambda: table.rows.get(key)
+        )
 
 
 class _LostRows:

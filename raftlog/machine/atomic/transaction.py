@@ -1,4 +1,4 @@
-"""`Transaction`: the rows and attributes that one call has fetched or assigned.
+"""`Transaction`: the rows that one call has fetched or assigned. At feature levels 10 and 11, also its attributes.
 
 Within a call, a key has one object. At the end, all objects are encoded, and only then are the changed ones stored. A
 call that raises simply drops its transaction.
@@ -124,7 +124,7 @@ class UndoLog(Protocol):
 
 
 class Transaction:
-    """The decoded rows and attributes of one command or query. A subclass decides when to forget rows."""
+    """The decoded rows of one call, and in old logs its attributes. A subclass decides when to forget rows."""
 
     __slots__ = (
         "_max_held",
@@ -209,7 +209,7 @@ class Transaction:
             changes.append((table.rows, changed := []))
             opened.slots |= opened.held
             for key, slot in opened.slots.items():
-                if (data := self._encoded(table.type, key, slot)) is not slot.stored:
+                if (data := self._encoded(table, key, slot)) is not slot.stored:
                     changed.append((key, data))
                     if (size := size + ROW_OVERHEAD + len(key) + len(data or b"")) > limits.MAX_CHANGED_BYTES:
                         self._check_size(table, size)
@@ -273,19 +273,23 @@ class Transaction:
             size = min(3 * size, max(size, limits.MAX_CHANGED_BYTES) // 2)
         self._room = max(SWEEP_BYTES, size)
 
-    def _encoded(self, table: TableType, key: bytes, slot: Slot) -> bytes | None:
+    def _encoded(self, table: StoredTable, key: bytes, slot: Slot) -> bytes | None:
         """Return the bytes to store for a row, which are `slot.stored` itself if the row is unchanged."""
         if slot.value is ABSENT:
             return None
         try:
-            data = table.values.to_store(slot.value, slot.stored, self.is_strict)
+            data = self._to_store(table, key, slot.value, slot.stored)
         except TypeError as error:
-            raise TypeError(f"{error} (the key is {self.keys_of(table).unpack(key)!r:.200})") from None
+            raise TypeError(f"{error} (the key is {self.keys_of(table.type).unpack(key)!r:.200})") from None
         if slot.digest and not slot.is_assigned and xxhash.xxh3_128_digest(data) == slot.digest:
             return slot.stored
         if len(data) > limits.MAX_ROW_BYTES and data is not slot.stored:
-            raise TableLimitExceeded(table.place, "row", len(data), limits.MAX_ROW_BYTES)
+            raise TableLimitExceeded(table.type.place, "row", len(data), limits.MAX_ROW_BYTES)
         return data
+
+    def _to_store(self, table: StoredTable, key: bytes, value: Any, stored: bytes | None) -> bytes:
+        """Encode a row by the rules of this transaction's feature level. Raises TypeError."""
+        return table.type.values.to_store(value, stored, self.is_strict)
 
 
 def _size(key: bytes, data: bytes | None) -> int:

@@ -1,10 +1,10 @@
 """The attributes of a value that are no fields, and so are missing from its bytes.
 
 Such an attribute may last for a call if it is derived: by a post-init hook, or as a cache. Any other fails the command.
+From the feature level `COMMANDS_ARE_ATOMIC` on, so does a change of what a hook has derived.
 """
 
 import dis
-import logging
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -23,14 +23,13 @@ from raftlog.machine.values.nodes import ObjectType, children, classes_of, unwra
 from raftlog.machine.values.object_fields import field_names
 from raftlog.machine.values.ordered_sets import in_order
 
-logger = logging.getLogger(__name__)
-
 MISSING: Final[Any] = object()
 _STRINGS: Final = (str, bytes, bytearray)
 _COLLECTIONS: Final = (list, tuple, dict, set, frozenset, deque)
 _SCALARS: Final = (int, float, type(None), *_STRINGS, Enum, Decimal, UUID, date, time, timedelta)
 _ITEM_BYTES: Final = 16
 _LARGE_BYTES: Final = 256
+_REMEDY: Final = "annotate it as a field, or use a property or functools.cached_property if it is derived"
 
 
 class Finder(Protocol):
@@ -75,10 +74,13 @@ def unstored_attributes(value: Any) -> dict[str, Any]:
     return found
 
 
-def check_unstored(objects: Sequence[Any], restore: Callable[[], Sequence[Any]]) -> None:
+def check_unstored(
+    objects: Sequence[Any], restore: Callable[[], Sequence[Any]], *, allows_private: bool
+) -> None:
     """Raise TypeError if one of a value's objects has an attribute that the next call would miss.
 
-    `restore` returns all objects in a decoded copy of the value.
+    `restore` returns all objects in a decoded copy of the value. `allows_private` accepts the loss of a private
+    attribute that no property shows, as old logs need.
     """
     suspects = {
         (cls, name): None
@@ -96,16 +98,12 @@ def check_unstored(objects: Sequence[Any], restore: Callable[[], Sequence[Any]])
                 getattr(copy, public)  # fills a cache that the user has written
         if any(name in unstored_attributes(copy) for copy in copies):
             continue
-        if is_visible:
-            raise TypeError(
-                f"{cls.__name__}.{name} is no field, so its value would be lost: annotate it as a field, or set it "
-                "in __post_init__ if it should last only for the call"
-            )
-        _warn_of_loss(cls, name)
+        if is_visible or not allows_private:
+            raise TypeError(f"{cls.__name__}.{name} is no field, so its value would be lost: {_REMEDY}")
 
 
-def warn_of_changes(objects: Sequence[Any], restored: Iterable[Sequence[Any]]) -> None:
-    """Warn of each attribute of a value's objects that differs from what decoding sets.
+def check_derived(objects: Sequence[Any], restored: Iterable[Sequence[Any]]) -> None:
+    """Raise TypeError if an attribute of a value's objects differs from what decoding sets.
 
     `restored` yields the objects of decoded copies: of the value, and then of the value before the call. An attribute
     that equals the earlier copy's is only out of date, because a field has changed.
@@ -117,15 +115,22 @@ def warn_of_changes(objects: Sequence[Any], restored: Iterable[Sequence[Any]]) -
         if not is_cache(cls, name)
     ]
     for copies in restored if changed else ():
+        # Once objects were added or removed, a position no longer identifies an object.
+        is_aligned = len(copies) == len(objects)
         changed = [
             (position, cls, name, item)
             for position, cls, name, item in changed
-            if position >= len(copies) or _differs(item, _decoded_attribute(copies[position], name))
+            if all(
+                type(copy) is not cls or _differs(item, _decoded_attribute(copy, name))
+                for copy in ((copies[position],) if is_aligned else copies)
+            )
         ]
         if not changed:
             return
-    for _, cls, name, _ in changed:
-        _warn_of_loss(cls, name)
+    for _, cls, name, item in changed:
+        raise TypeError(
+            f"{cls.__name__}.{name} is no field, so __post_init__ would replace its value {item!r:.100}: {_REMEDY}"
+        )
 
 
 def _decoded_attribute(copy: object, name: str) -> object:
@@ -248,13 +253,3 @@ def assigned_by_hooks(cls: type) -> frozenset[str]:
                 assigned.update(each for each in code.co_consts if isinstance(each, str))
             methods.extend(name for name in code.co_names if name not in methods)
     return frozenset(assigned)
-
-
-@cache
-def _warn_of_loss(cls: type, name: str) -> None:
-    logger.warning(
-        "%s.%s is no field, so its value lasts only until the call ends: annotate it as a field to store it, or use "
-        "functools.cached_property if it is a cache",
-        cls.__name__,
-        name,
-    )

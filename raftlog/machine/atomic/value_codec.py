@@ -1,7 +1,6 @@
-"""`ValueCodec`: encodes a row or an attribute of an atomic class, and rejects a value that would not come back."""
+"""`ValueCodec`: encodes a row, or an attribute in an old log, and rejects a value that would not come back."""
 
-import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from typing import Any, Final
@@ -9,10 +8,11 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect as shapes
 
-from raftlog.machine.atomic.unstored import check_unstored, unstored_finder, warn_of_changes
+from raftlog.machine.atomic.unstored import Finder, check_derived, check_unstored, unstored_finder
 from raftlog.machine.saving.attributes import stored_type
 from raftlog.machine.saving.plain_data import is_immutable
 from raftlog.machine.serialization import has_post_init, has_private_fields
+from raftlog.machine.tracking.trackers import _check_zone
 from raftlog.machine.values.codec import STATE, codec_of, own_decoder
 from raftlog.machine.values.nodes import (
     ModelType,
@@ -53,18 +53,34 @@ class ValueCodec:
         has_times = has_node(tree, (shapes.DateTimeType, shapes.TimeType))
         is_plain = is_native(hint) and not has_times and not has_private_fields(hint)
         self._check_loss = _loss_check(tree, is_plain, tree)
-        self._has_warned = False
         self._encode_fields = codec_of(tree, STATE).encode
         self.encode = msgspec.msgpack.Encoder().encode if is_plain else self._encode_fields
+        self._encode_with_zones = (
+            codec_of(tree, STATE._replace(check_zone=_check_zone)).encode if has_times else self.encode
+        )
         decode = own_decode or _with_fallback(
             msgspec.msgpack.Decoder(stored_type(hint)).decode, codec_of(tree, STATE).decode
         )
         self.decode = (lambda data: None if data == _NIL else decode(data)) if takes_none else decode
 
-    def to_store(self, value: Any, stored: bytes | None = None, is_strict: bool = False) -> bytes:
+    def to_store(
+        self,
+        value: Any,
+        stored: bytes | None = None,
+        is_strict: bool = False,
+        *,
+        is_lossless: bool = False,
+        read_old: Callable[[], bytes | None] = lambda: None,
+    ) -> bytes:
         """Return the bytes to store for a value, which are `stored` itself if the value is unchanged.
 
-        Without `is_strict`, as below the feature level `STORES_WHOLE_ROWS`, some lost attributes get only a warning.
+        Args:
+            value: the value to encode.
+            stored: the bytes from which the value was decoded, if they are at hand.
+            is_strict: reject a public attribute that is no field, as from the feature level `STORES_WHOLE_ROWS` on.
+            is_lossless: with `is_strict`, also reject such a private attribute, a change of what a hook has derived,
+                and a time zone without a name, as from the feature level `COMMANDS_ARE_ATOMIC` on.
+            read_old: returns the bytes of the row before the call, or None if the row is new.
 
         Raises:
             TypeError: the value does not fit its annotation, or would come back changed.
@@ -72,11 +88,12 @@ class ValueCodec:
         try:
             if self._check_loss is not None:
                 self._check_loss(value)
-            data = self.encode(value)
-            if objects := () if self.find_unstored is None else self.find_unstored(value):
-                self._check_unstored(objects, data, is_strict)
-                if self.runs_user_code:
-                    self._warn_of_changes(value, data, stored)
+            data = self._encode_with_zones(value) if is_lossless else self.encode(value)
+            find = self.find_unstored if is_strict else None
+            if find is not None and (objects := find(value)):
+                check_unstored(objects, lambda: find(self.decode(data), True), allows_private=not is_lossless)
+                if is_lossless and self.runs_user_code:
+                    check_derived(find(value, True), self._decoded_objects(find, data, read_old))
             if stored is not None and data == stored:
                 return stored
             if (again := self.encode(restored := self.decode(data))) == data:
@@ -84,7 +101,7 @@ class ValueCodec:
             # Decoding may normalize a value without changing it, as from 1 to 1.0. But `==` may ignore a field that a
             # hook has overwritten.
             is_equal = (not self.runs_user_code and restored == value) or _is_same_data(data, again)
-            if not is_equal and objects and is_strict:
+            if not is_equal and find is not None and objects:
                 # msgspec encodes even those attributes of an attrs class that are no fields.
                 is_equal = _is_same_data(self._encode_fields(value), self._encode_fields(restored))
             if is_equal and self.encode(self.decode(again)) == again:
@@ -100,25 +117,13 @@ class ValueCodec:
             f"{self.place} cannot hold {value!r:.200}, which would come back as {restored!r:.200}: {remedy}"
         )
 
-    def _warn_of_changes(self, value: Any, data: bytes, stored: bytes | None) -> None:
-        find = self.find_unstored
-        assert find is not None
-        versions = (data, stored) if stored and stored != data else (data,)
-        with suppress(Exception):  # a warning must not change the command's result
-            warn_of_changes(find(value, True), (find(self.decode(each), True) for each in versions))
-
-    def _check_unstored(self, objects: Sequence[Any], data: bytes, is_strict: bool) -> None:
-        find = self.find_unstored
-        assert find is not None
-        if self._has_warned and not is_strict:
-            return
-        try:
-            check_unstored(objects, lambda: find(self.decode(data), True))
-        except Exception as error:
-            if is_strict or isinstance(error, MemoryError):
-                raise
-            self._has_warned = True
-            logging.getLogger(__name__).warning("%s: %s", self.place, error)
+    def _decoded_objects(
+        self, find: Finder, data: bytes, read_old: Callable[[], bytes | None]
+    ) -> Iterator[Sequence[Any]]:
+        """Yield the objects in a copy of a value, and then, only on demand, those in its row before the call."""
+        yield find(self.decode(data), True)
+        if (old := read_old()) is not None and old != data:
+            yield find(self.decode(old), True)
 
 
 def runs_user_code(hint: Any) -> bool:

@@ -1,4 +1,7 @@
-"""Makes a class atomic: its attributes become descriptors over a `Store`, and each way into it a transaction."""
+"""Gives a class a `Store`, and makes each way into the class a transaction on its tables.
+
+The attributes become descriptors. They reach live objects, or bytes in the store at feature levels 10 and 11.
+"""
 
 import dataclasses
 import inspect

@@ -14,6 +14,7 @@ import math
 import struct
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from datetime import UTC
 from enum import Enum
 from functools import cached_property
 from itertools import chain, cycle, repeat
@@ -82,6 +83,8 @@ class Use(NamedTuple):
     """Whether a field may have its default although its annotation forbids that value."""
     takes_fields: bool = False
     """Whether a dict, or an object of another class, may supply the fields of an object."""
+    check_zone: Callable[[Any, Any], None] | None = None
+    """Gets each datetime or time with an unusual zone and its decoded copy, and may reject the value."""
 
 
 ARGUMENTS: Final = Use()
@@ -200,7 +203,13 @@ class _Zoned(Codec):
 
     def plain(self, value: Any) -> Any:
         text, zone = msgspec.to_builtins(value), getattr(value, "tzinfo", None)
-        return f"{text}[{zone.key}]" if isinstance(zone, ZoneInfo) and zone.key else text
+        if zone is None or zone is UTC:
+            return text
+        if isinstance(zone, ZoneInfo) and zone.key:
+            return f"{text}[{zone.key}]"
+        if self.use.check_zone is not None:
+            self.use.check_zone(value, self._scalar.decode(encode(text)))
+        return text
 
     def decode(self, data: Any) -> Any:
         if not bytes(data).endswith(b"]") or not isinstance(text := msgspec.msgpack.decode(data), str):
@@ -329,6 +338,12 @@ class UnionCodec(Codec):
     def __init__(self, node: shapes.UnionType, use: Use) -> None:
         super().__init__(node, use)
         self.alternatives = [codec_of(part, use) for part in node.types]
+        # A rejected zone must fail the value, and not select another alternative.
+        self._trials = (
+            self.alternatives
+            if use.check_zone is None
+            else [codec_of(part, use._replace(check_zone=None)) for part in node.types]
+        )
         wires = [kind for codec in self.alternatives for kind in dict.fromkeys(codec.wire)]
         shared = {kind for kind in wires if wires.count(kind) > 1} - {type(None)}
         # Tagged structs tell themselves apart. A dict may itself look like a wrapper.
@@ -350,9 +365,10 @@ class UnionCodec(Codec):
             return candidates[0]
         fitting = []
         for codec in candidates:
+            trial = self._trials[self.alternatives.index(codec)]
             with suppress(*_ERRORS):
-                arrived = codec.decode(data := codec.encode(value))
-                if arrived == value and codec.encode(arrived) == data:
+                arrived = trial.decode(data := trial.encode(value))
+                if arrived == value and trial.encode(arrived) == data:
                     return codec
                 fitting.append(codec)
         if not fitting:

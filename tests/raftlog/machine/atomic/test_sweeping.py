@@ -8,7 +8,9 @@ from functools import cached_property
 import pytest
 
 from raftlog import Context, Machine, Table, TableLimitExceeded, command, encode_call, query
+from raftlog.core.versions import LEVEL
 from raftlog.machine.atomic import limits
+from raftlog.machine.state_kinds import manage
 
 
 def error_of_large_change(level: int, *, keeps_garbage: bool) -> str:
@@ -24,14 +26,14 @@ def error_of_large_change(level: int, *, keeps_garbage: bool) -> str:
                 row += range(key)
 
     machine = Lists()
-    machine.reach_feature_level(level)
+    manage(machine, level)
     machine.rows.update({key: [] for key in range(100)})
     with pytest.raises(TableLimitExceeded) as caught:
         machine.extend_all()
     return str(caught.value)
 
 
-@pytest.mark.parametrize("level", [10, 11])
+@pytest.mark.parametrize("level", [10, 11, LEVEL])
 def test_the_limit_error_does_not_depend_on_garbage_collection(level, monkeypatch) -> None:
     monkeypatch.setattr(limits, "MAX_CHANGED_BYTES", 10_000)
     assert error_of_large_change(level, keeps_garbage=True) == error_of_large_change(
@@ -78,6 +80,7 @@ def run(place, script, *, size=0, level=11, folder=None):
             play(self)
 
     machine, error = Files(), None
+    manage(machine, max(level, 11))
     machine.use_scratch_folder(folder)
     machine.files.update((key, File(bytes(size))) for key in range(ROWS))
     machine.capture()
@@ -88,6 +91,7 @@ def run(place, script, *, size=0, level=11, folder=None):
         try:
             if place == "migration":
                 old, machine = machine, Files()
+                manage(machine, level)
                 machine.use_scratch_folder(folder)
                 old.migrate_in_transaction(lambda: machine._succeed(old))
             elif place == "query":
@@ -114,8 +118,9 @@ def run(place, script, *, size=0, level=11, folder=None):
         "for key, file in files.items(): list(files.range(key, key + 12)); file.data = bytes(LARGE)",
     ],
 )
-def test_a_command_meets_the_limit_before_it_holds_much_more(script):
-    _, error, peak = run("command", script)
+@pytest.mark.parametrize("level", [11, LEVEL])
+def test_a_command_meets_the_limit_before_it_holds_much_more(script, level):
+    _, error, peak = run("command", script, level=level)
     assert error.part == "changes"
     assert peak < 50 * LARGE
 
@@ -137,9 +142,13 @@ def test_a_command_meets_the_limit_before_it_holds_much_more(script):
         ("migration", LARGE, "for key in [*files] * 2: files[key] = File(files[key].data, (1,))"),
     ],
 )
-def test_a_pass_over_more_than_the_limit_succeeds_in_little_memory(place, size, script, tmp_path):
-    _, error, peak = run(place, script, size=size, folder=tmp_path)
-    assert error is None
+@pytest.mark.parametrize("level", [11, LEVEL])
+def test_a_pass_over_more_than_the_limit_ends_in_little_memory(place, size, script, level, tmp_path):
+    _, error, peak = run(place, script, size=size, level=level, folder=tmp_path)
+    if level == LEVEL and "chunks" in script:
+        assert error.part == "changes"
+    else:
+        assert error is None
     assert peak < 70 * LARGE
 
 
@@ -172,10 +181,11 @@ def test_a_late_change_through_a_reference_counts_beyond_the_limit(place, script
 
 @pytest.mark.parametrize("place", ["command", "migration"])
 @pytest.mark.parametrize("value", ["bytes(3 * LARGE)", "object()"])
-def test_a_call_may_correct_a_row_after_a_sweep(place, value):
+@pytest.mark.parametrize("level", [11, LEVEL])
+def test_a_call_may_correct_a_row_after_a_sweep(place, value, level):
     script = f"files[0].data = {value}; list(files.values())"
-    assert run(place, script)[1] is not None
-    assert run(place, f"{script}; files[0].data = b'a'")[0].files[0].data == b"a"
+    assert run(place, script, level=level)[1] is not None
+    assert run(place, f"{script}; files[0].data = b'a'", level=level)[0].files[0].data == b"a"
 
 
 @pytest.mark.parametrize(
@@ -192,7 +202,7 @@ def test_old_logs_keep_their_results(script, old_error, new_error):
     assert [error and type(error) for error in errors] == [old_error, new_error]
 
 
-@pytest.mark.parametrize("level", [10, 11])
+@pytest.mark.parametrize("level", [10, 11, LEVEL])
 def test_the_initial_state_follows_the_rules_of_old_logs_at_every_level(level):
     class Seeded(Machine):
         files: Table[int, File]
@@ -209,7 +219,7 @@ def test_the_initial_state_follows_the_rules_of_old_logs_at_every_level(level):
             return self.files[1].tags
 
     machine = Seeded()
-    machine.reach_feature_level(level)
+    manage(machine, level)
     assert machine.tags() == []
 
 

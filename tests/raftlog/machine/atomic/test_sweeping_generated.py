@@ -17,12 +17,15 @@ import pytest
 from typing_extensions import TypedDict
 
 from raftlog import Machine, Table, command, query
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
 from raftlog.machine.atomic import transaction
+from raftlog.machine.state_kinds import manage
 from tests.support.seeds import few
 
 STORED, FOR_THE_CALL, REJECTED = "stored", "for the call", "rejected"
 KINDS = ("dataclass", "attrs", "struct", "model", "pydantic dataclass", "named tuple", "typed dict")
 PLACES = ("command", "query", "migration", "attribute")
+each_level = pytest.mark.parametrize("level", [COMMANDS_ARE_ATOMIC - 1, LEVEL])
 
 
 @pytest.fixture
@@ -99,7 +102,7 @@ def set_scratch(row, context=None):
     write(row, "_queue", deque())
 
 
-def generate_class(kind, rng):
+def generate_class(kind, rng, level):
     """Return a row class, a function that creates a row, and the changes that are possible."""
     hints = {"number": int, "tags": list[int], "sums": dict[str, int], "line": Line}
     changes, body, mixin = IN_PLACE + ASSIGNMENTS * (kind != "named tuple"), {}, {}
@@ -115,7 +118,7 @@ def generate_class(kind, rng):
     if has_hook and kind not in ("named tuple", "typed dict"):
         hook = {"attrs": "__attrs_post_init__", "model": "model_post_init"}.get(kind, "__post_init__")
         (body if kind == "model" else rng.choice((body, mixin)))[hook] = set_scratch
-        fate = STORED if kind == "model" else FOR_THE_CALL
+        fate = STORED if kind == "model" else FOR_THE_CALL if level < COMMANDS_ARE_ATOMIC else REJECTED
         changes += [Change("_due", fate, increment), Change("_queue", fate, APPEND)] * 2
     if kind in ("dataclass", "attrs") and rng.random() < 0.5:
         mixin["__slots__"] = "slot", "_due", "__dict__"
@@ -175,10 +178,12 @@ def content(value):
 class Scenario:
     """A row type, and a call that passes over the rows several times. All even rows fare alike, and all odd rows."""
 
-    def __init__(self, seed):
-        rng = Random(seed)
-        self.place = PLACES[seed % len(PLACES)]
-        cls, create, changes = generate_class(KINDS[seed % len(KINDS)], rng)
+    def __init__(self, seed, level):
+        rng, self.level = Random(seed), level
+        # Live attributes have no sweeps, and `write` would bypass their write barrier.
+        places = PLACES if level < COMMANDS_ARE_ATOMIC else PLACES[:-1]
+        self.place = places[seed % len(places)]
+        cls, create, changes = generate_class(KINDS[seed % len(KINDS)], rng, level)
         self.hint, self.create, self.unwrap = rng.choice(
             [
                 *[(cls, create, lambda row: row)] * 3,
@@ -254,11 +259,12 @@ class Scenario:
                 self.rows.update(old.rows.items() if len(scenario.passes) % 2 else ())
                 self.play()
 
-        (machine := Old()).fill()
+        manage(machine := Old(), self.level)
+        machine.fill()
         is_rejected = False
         try:
             if self.place == "migration":
-                new = New()
+                manage(new := New(), self.level)
                 machine.migrate_in_transaction(lambda: new._succeed(machine))
                 machine = new
             else:
@@ -271,15 +277,17 @@ class Scenario:
         return seen, is_rejected, {name: self.view(machine.rows, name) for name in self.fates}
 
 
+@each_level
 @pytest.mark.parametrize("batch", few(range(100), 2, sample=8))
-def test_frequent_sweeps_change_no_outcome(batch, monkeypatch):
+def test_frequent_sweeps_change_no_outcome(batch, level, monkeypatch):
     monkeypatch.setattr(transaction, "SWEEP_BYTES", 700)
     for seed in range(28 * batch, 28 * (batch + 1)):
-        scenario = Scenario(seed)
-        assert scenario.run(20) == scenario.expected(), f"Scenario({seed})"
+        scenario = Scenario(seed, level)
+        assert scenario.run(20) == scenario.expected(), f"Scenario({seed}, {level})"
 
 
+@each_level
 @pytest.mark.parametrize("seed", few(range(112), 0, sample=2))
-def test_the_outcome_is_the_same_for_10_rows_and_for_20_000(seed):
-    scenario = Scenario(seed)
+def test_the_outcome_is_the_same_for_10_rows_and_for_20_000(seed, level):
+    scenario = Scenario(seed, level)
     assert scenario.run(10) == scenario.run(20_000) == scenario.expected()

@@ -1,5 +1,6 @@
 """An attribute that is no field fails its command, unless the attribute is derived."""
 
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import NamedTuple
@@ -8,7 +9,8 @@ import attrs
 import pydantic
 import pytest
 
-from raftlog import Machine, Table, command
+from raftlog import Context, Machine, Table, command, encode_call
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL, STORES_WHOLE_ROWS
 from raftlog.machine.atomic.value_codec import ValueCodec
 
 
@@ -56,10 +58,13 @@ class Model(pydantic.BaseModel, extra="allow"):
     _line: Line = Line()
 
 
-def store_after(cls, statement, *, is_strict=True):
+LOSSLESS = {"is_strict": True, "is_lossless": True}
+
+
+def store_after(cls, statement, **rules):
     exec(statement, globals(), {"row": (row := cls())})  # noqa: S102
     codec = ValueCodec("rows", cls)
-    assert codec.decode(codec.to_store(row, is_strict=is_strict)) == row
+    assert codec.decode(codec.to_store(row, **rules)) == row
 
 
 @pytest.mark.parametrize(
@@ -70,9 +75,9 @@ def store_after(cls, statement, *, is_strict=True):
         (Slotted, "row.total, hash(row)"),
     ],
 )
-def test_defaults_caches_and_what_hooks_set_are_accepted(cls, statement, caplog):
-    store_after(cls, statement)
-    assert not caplog.records
+def test_defaults_caches_and_what_hooks_set_are_accepted(cls, statement):
+    store_after(cls, statement, is_strict=True)
+    store_after(cls, statement, **LOSSLESS)
 
 
 @pytest.mark.parametrize(
@@ -85,17 +90,17 @@ def test_defaults_caches_and_what_hooks_set_are_accepted(cls, statement, caplog)
         (Model, "row.more = Line(); row.more.shipped = True", "Line.shipped"),
     ],
 )
-def test_a_lost_attribute_is_rejected_and_in_old_logs_reported(cls, statement, name, caplog):
-    with pytest.raises(TypeError, match=f"{name} is no field"):
-        store_after(cls, statement)
-    store_after(cls, statement, is_strict=False)
-    assert f"{name} is no field" in caplog.text
+def test_a_lost_attribute_is_rejected_except_in_old_logs(cls, statement, name):
+    for rules in ({"is_strict": True}, LOSSLESS):
+        with pytest.raises(TypeError, match=f"{name} is no field"):
+            store_after(cls, statement, **rules)
+    store_after(cls, statement)
 
 
-def test_a_private_attribute_that_may_be_a_cache_gets_one_warning(caplog):
-    for _ in range(2):
-        store_after(Order, "row._memo = 1")
-    assert caplog.text.count("Order._memo is no field") == 1
+def test_a_private_attribute_is_rejected_except_in_old_logs():
+    store_after(Order, "row._memo = 1", is_strict=True)
+    with pytest.raises(TypeError, match=r"Order\._memo is no field.*cached_property"):
+        store_after(Order, "row._memo = 1", **LOSSLESS)
 
 
 @pytest.mark.parametrize("is_row", [False, True])
@@ -116,28 +121,48 @@ def test_an_attribute_of_an_otherwise_immutable_value_is_rejected(is_row):
         plot.label()
 
 
+@dataclass
+class Bill:
+    count: int = 1
+
+    def __post_init__(self):
+        self.paid, self._payer, self.notes, self.double = False, None, [], 2 * self.count
+        self.token, self.ratio = object(), float("nan")
+
+
+class Bills(Machine):
+    rows: Table[int, list[Bill]]
+
+    @command
+    def change(self, statement: str, assigns: bool, count: int) -> None:
+        for key in range(count):
+            bills = self.rows[key]
+            exec(statement, globals(), {"bills": bills, "row": bills[0]})  # noqa: S102
+            if assigns:
+                self.rows[key] = bills
+
+
+@pytest.mark.parametrize("count", [1, 50], ids=["one row", "sweeps"])
+@pytest.mark.parametrize("assigns", [False, True])
 @pytest.mark.parametrize(
-    "statement, names",
+    "statement, name",
     [
-        ("row.paid = True", ["paid"]),
-        ("row.count += 1; row._payer = Line()", ["_payer"]),
-        ("row.notes.append(1)", ["notes"]),
-        ("row.count += 1", []),
-        ("row.count += 1; row.double += 2", []),
+        ("row.paid = True", "paid"),
+        ("row.count += 1; row._payer = Line()", "_payer"),
+        ("row.notes.append(1)", "notes"),
+        ("bills.append(Bill()); bills[-1].paid = True", "paid"),
+        ("row.count += 1", ""),
+        ("row.count += 1; row.double += 2", ""),
+        ("row.count += 1; bills.insert(0, Bill(7))", ""),
+        ("row.paid = True; row.paid = False", ""),
     ],
 )
-def test_a_change_of_what_a_hook_sets_gets_one_warning(statement, names, caplog):
-    @dataclass
-    class Bill:
-        count: int = 1
-
-        def __post_init__(self):
-            self.paid, self._payer, self.notes, self.double = False, None, [], 2 * self.count
-            self.token, self.ratio = object(), float("nan")
-
-    codec = ValueCodec("rows", Bill)
-    stored = codec.to_store(row := Bill())
-    exec(statement, globals(), {"row": row})  # noqa: S102
-    for _ in range(2):
-        assert codec.to_store(row, stored, is_strict=True) == codec.encode(row)
-    assert [record.args[1] for record in caplog.records] == names
+def test_a_change_of_what_a_hook_sets_is_rejected_except_in_old_logs(statement, name, assigns, count, caplog):
+    for level in (STORES_WHOLE_ROWS - 1, COMMANDS_ARE_ATOMIC - 1, LEVEL):
+        (machine := Bills()).rows.update((key, [Bill()]) for key in range(count))
+        message = rf"Bills\.rows.*Bill\.{name} is no field.*annotate it"
+        with pytest.raises(TypeError, match=message) if name and level == LEVEL else nullcontext():
+            machine.apply(encode_call(Bills.change, statement, assigns, count), Context(level=level))
+        is_stored = "count += 1" in statement and not (name and level == LEVEL)
+        assert (Bill(2) in machine.rows[count - 1]) == is_stored
+    assert not caplog.records

@@ -14,6 +14,7 @@ import pydantic
 import pytest
 
 from raftlog import Context, Kind, Machine, Table, command, encode_call
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
 from raftlog.machine.atomic.value_codec import ValueCodec
 from tests.raftlog.machine.values.support import JSON, LEAVES, MOMENT, Types, exact
 from tests.support.logs import snapshot
@@ -195,3 +196,56 @@ def test_a_hook_may_not_overwrite_a_field_that_equality_ignores():
     (ticket := Ticket()).state = "paid"
     with pytest.raises(TypeError, match="__post_init__"):
         ValueCodec("rows", Ticket).to_store(ticket)
+
+
+class Seasonal(dt.tzinfo):
+    """Stands for the zones of dateutil and pytz, whose offset depends on the date."""
+
+    def utcoffset(self, moment):
+        return None if moment is None else dt.timedelta(hours=1 + (3 < moment.month < 11))
+
+
+@dataclass
+class Meeting:
+    at: dt.datetime
+
+
+class Agenda(pydantic.BaseModel):
+    _at: dt.datetime | None = None
+
+    @classmethod
+    def of(cls, at):
+        (agenda := cls())._at = at
+        return agenda
+
+
+@pytest.mark.parametrize(
+    "hint, make",
+    [
+        (dt.datetime, lambda at: at),
+        (Meeting | None, Meeting),
+        (dict[dt.datetime, int], lambda at: {at: 1}),
+        (list[str] | list[dt.datetime], lambda at: [at]),
+        (Agenda, Agenda.of),
+    ],
+)
+def test_a_zone_without_a_name_is_rejected_except_in_old_logs(hint, make):
+    zones = [Seasonal(), Seasonal(), None, dt.UTC, PARIS, dt.timezone(dt.timedelta(hours=2))]
+
+    class Calendar(Machine):
+        rows: Table[int, hint]
+
+        @command
+        def add(self, key: int) -> None:
+            self.rows[key] = make(dt.datetime(2030, 1, 31, tzinfo=zones[key]))
+
+    def add(key, level):
+        assert machine.apply(encode_call(Calendar.add, key), Context(level=level)).kind is Kind.OK
+
+    machine = Calendar()
+    add(0, COMMANDS_ARE_ATOMIC - 1)
+    with pytest.raises(TypeError, match=r"Calendar\.rows.*use zoneinfo\.ZoneInfo.*the key is 1"):
+        add(1, LEVEL)
+    for key in range(2, len(zones)):
+        add(key, LEVEL)
+    assert list(machine.rows) == [0, 2, 3, 4, 5]
