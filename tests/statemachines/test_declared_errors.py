@@ -3,7 +3,7 @@
 import pytest
 
 from raftlog import Context, Event, MachineError, command
-from raftlog.core.versions import KEEPS_EFFECTS
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, KEEPS_EFFECTS, LEVEL
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind
 from statemachines.kv import KeyValue, Mismatch, Put, Unsupported
@@ -80,8 +80,9 @@ class Validated(KeyValue):
         return version
 
 
-def test_each_value_keeps_its_own_expiry_if_a_write_raises() -> None:
-    store = Replica(Validated)
+@pytest.mark.parametrize("level, count", [(COMMANDS_ARE_ATOMIC - 1, 4), (LEVEL, 3)])
+def test_each_value_keeps_its_own_expiry_if_a_write_raises(level: int, count: int) -> None:
+    store = Replica(Validated, level=level)
     store.call(KeyValue.grant_lease, 5)
     store.call(
         KeyValue.put_many, [Put("permanent", b""), Put("ttl", b"", ttl=5), Put("leased", b"", lease=1)]
@@ -89,7 +90,7 @@ def test_each_value_keeps_its_own_expiry_if_a_write_raises() -> None:
     store.call(KeyValue.put_with_ttl, "permanent", b"before", 5)
     for put in (Put("ttl", b"before"), Put("leased", b"before"), Put("new", b"after", ttl=5)):
         store.call(KeyValue.put_many, [put])
-    assert store.state.count() == 4
+    assert store.state.count() == count
     store.pass_time(5 * MS)
     assert [item.key for item in store.state.scan().items] == ["permanent"]
 

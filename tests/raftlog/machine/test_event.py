@@ -9,6 +9,7 @@ import pytest
 
 from raftlog import check_machine
 from raftlog.core.entry import EntryKind
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL, Versions
 from raftlog.machine import event as events
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import FaultReport
@@ -102,11 +103,14 @@ def test_events_have_positions_by_entry_command_and_number() -> None:
     assert event_positions(shop) == ["4.0.0"]
 
 
-def test_events_of_a_command_are_dropped_if_its_changes_are_undone() -> None:
-    log, shop = Log(), Applier(Shop)
+@pytest.mark.parametrize(
+    "level, kept", [(COMMANDS_ARE_ATOMIC - 1, ["1.0.0", "1.2.0", "1.2.1"]), (LEVEL, ["1.0.0"])]
+)
+def test_events_of_a_command_are_dropped_if_its_changes_are_undone(level: int, kept: list[str]) -> None:
+    log, shop = Log(), Applier(Shop, versions=Versions(level))
     results = shop.apply(log.entry(sell("a"), sell("b", 3, "declared"), sell("c", 2, "bug")))
     assert [result.kind for result in results] == [Kind.OK, Kind.ERROR, Kind.FAULT]
-    assert event_positions(shop) == ["1.0.0", "1.2.0", "1.2.1"]
+    assert event_positions(shop) == kept
 
 
 def test_a_repeated_command_emits_once() -> None:

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from raftlog import Context, Machine, MachineRefused, check_machine, command, encode_call, query
-from raftlog.core.versions import COMPOSES_STATE, Versions
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, COMPOSES_STATE, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import check_restorable, verify_snapshot
 from raftlog.machine.saving.strategy import unsaved_attributes
@@ -254,11 +254,19 @@ def test_a_setting_is_no_state_until_a_command_changes_it() -> None:
     make = partial(Limited, 5)
     _, again, _ = apply_and_restore(make, CALLS[4:5])
     assert again.limit == 5
-    applier = Applier(make)
-    assert applier.unsaved == []
+    applier = Applier(make, versions=Versions(COMMANDS_ARE_ATOMIC - 1))
+    initial = vars(make())
+    assert unsaved_attributes(applier.machine, initial) == []
     applier.apply(Log().entry(sessionless(encode_call(Limited.reserve))))
-    applier.capture()
-    assert applier.unsaved == ["count_"]
+    assert unsaved_attributes(applier.machine, initial) == ["count_"]
+
+
+def test_a_command_cannot_change_an_unannotated_attribute() -> None:
+    faults: list[Any] = []
+    applier = Applier(Limited, on_fault=faults.append)
+    applier.apply(Log().entry(sessionless(encode_call(Limited.reserve))))
+    assert "Limited.count_ is set but not annotated" in str(faults[0].cause)
+    assert applier.machine.count_ == 0
 
 
 @pytest.mark.medium
@@ -271,7 +279,7 @@ def test_an_unannotated_attribute_is_reported_and_not_saved(base: Any) -> None:
 
     check_restorable(Cached)
     applier = Applier(Cached)
-    assert applier.unsaved == ["cache"]
+    assert unsaved_attributes(applier.machine, {}) == ["cache"]
     applier.machine.cache["tea"] = 1
     assert applier.rebuild(applier.write(applier.capture())).machine.cache == {}
 

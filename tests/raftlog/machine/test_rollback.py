@@ -7,7 +7,7 @@ import aiohttp
 import pytest
 
 from raftlog import Kind, Machine, MachineFault, SqlMachine, command, encode_call, query
-from raftlog.core.versions import LEVEL, REMEMBERS_ROLLBACKS, Versions
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL, REMEMBERS_ROLLBACKS, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.call_errors import call_error
 from raftlog.machine.result import Result, result_too_large
@@ -33,6 +33,29 @@ class Plain(Machine):
         return self.total
 
 
+class SavesItself(Machine):
+    def __init__(self):
+        self.total = 0
+
+    @command
+    def add(self, divisor: int) -> float:
+        self.total += 1
+        return 1 / divisor
+
+    @query
+    def read(self) -> int:
+        return self.total
+
+    def capture(self):
+        return self.total
+
+    def write(self, view):
+        yield b"%d" % view
+
+    def restore(self, chunks, version):
+        self.total = int(b"".join(chunks))
+
+
 class Atomic(Plain, atomic=True):
     pass
 
@@ -56,13 +79,14 @@ class RaisesAfterCommit(InSql):
         raise KeyError("late")
 
 
-@pytest.mark.parametrize("level", [REMEMBERS_ROLLBACKS - 1, LEVEL])
-@pytest.mark.parametrize("machine", [Plain, Atomic, InSql, RaisesAfterCommit])
+@pytest.mark.parametrize("level", [REMEMBERS_ROLLBACKS - 1, COMMANDS_ARE_ATOMIC - 1, LEVEL])
+@pytest.mark.parametrize("machine", [Plain, SavesItself, Atomic, InSql, RaisesAfterCommit])
 def test_only_commands_without_a_change_count_as_rolled_back(machine, level):
     log, applier = Log(), Applier(machine, versions=Versions(level))
     session = open_session(log, applier)
     commands = [numbered(session, at, encode_call(machine.add, n)) for at, n in enumerate((0, 1, 0), 1)]
-    results, expected = applier.apply(log.entry(*commands)), () if machine is Plain else (0, 2)
+    keeps_changes = machine is SavesItself or (machine is Plain and level < COMMANDS_ARE_ATOMIC)
+    results, expected = applier.apply(log.entry(*commands)), () if keeps_changes else (0, 2)
     assert (applier.rolled_back, applier.machine.read()) == (expected, 3 - len(expected))
     assert results[0] == Result(Kind.FAULT)  # digests do not depend on a rollback
 
@@ -86,7 +110,7 @@ def test_a_rollback_is_never_inferred_from_the_class(machine):
 @pytest.mark.medium
 @pytest.mark.parametrize("explains", [False, True])
 async def test_every_entrance_reports_the_effect(tmp_path, explains):
-    others = {"atomic": Atomic, "insql": InSql}
+    others = {"savesitself": SavesItself, "insql": InSql}
     async with (
         member_of_all(tmp_path, Plain, others, http=HERE, explains_faults=explains) as server,
         server.client() as client,
@@ -97,7 +121,7 @@ async def test_every_entrance_reports_the_effect(tmp_path, explains):
             lambda: all(node.status(each).membership.versions.level == LEVEL for each in node.groups())
         )
         for name, machine in {"plain": Plain, **others}.items():
-            applied = "yes" if machine is Plain else "no"
+            applied = "yes" if machine is SavesItself else "no"
             for _ in range(2):
                 path, key = f"/machines/{name}/v1/add", {"Idempotency-Key": "once"}
                 response = await http.post(path, json={"divisor": 0}, headers=key)
@@ -106,11 +130,11 @@ async def test_every_entrance_reports_the_effect(tmp_path, explains):
             assert json.loads((await asyncio.to_thread(raftlog, *words)).out)["applied"] == applied
             form = {"method": "add", "typed": {"divisor": "0"}}
             page = await (await http.post(f"/console/call?machine={name}", json=form)).text()
-            assert ("changes remain" if machine is Plain else "nothing was changed") in page
+            assert ("changes remain" if machine is SavesItself else "nothing was changed") in page
             with pytest.raises(MachineFault) as fault:
                 await client.machine(name).call(machine.add, 0)
             assert fault.value.rolled_back == (applied == "no")
-            assert await client.machine(name).call(machine.read) == (4 if machine is Plain else 0)
+            assert await client.machine(name).call(machine.read) == (4 if machine is SavesItself else 0)
 
 
 class Sharded(Atomic):

@@ -6,7 +6,8 @@ import re
 import pytest
 
 from raftlog import Machine, SqlMachine, Table
-from raftlog.machine.state_kinds import access_to, traits_of
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
+from raftlog.machine.state_kinds import access_to, manage, traits_of
 from statemachines.kv import KeyValue
 from tests.support import ROOT
 
@@ -63,21 +64,27 @@ class InTable(Machine):
 
 
 IN_MEMORY = {"fits_in_memory", "can_fork", "survives_abandoned_query"}
-BY_NAME = {"saves_every_attribute", "takes_over_changes"}
-ATOMIC = {*BY_NAME, "undoes_faults", "decodes_in_calls"}
+BY_NAME = {"saves_every_attribute", "takes_over_changes", "undoes_faults"}
 
 
 @pytest.mark.parametrize(
     "machine, expected",
     [
         (Plain, IN_MEMORY | BY_NAME),
-        (Atomic, IN_MEMORY | ATOMIC),
+        (Atomic, IN_MEMORY | BY_NAME),
         (
             InTable,
-            {*ATOMIC, "has_costly_snapshots", "copies_need_disk", "shares_rows", "answers_page_queries"},
+            {
+                *BY_NAME,
+                "decodes_in_calls",
+                "has_costly_snapshots",
+                "copies_need_disk",
+                "shares_rows",
+                "answers_page_queries",
+            },
         ),
         (KeyValue, IN_MEMORY),
-        (SqlMachine, {"has_costly_snapshots"}),
+        (SqlMachine, {"has_costly_snapshots", "undoes_faults"}),
     ],
 )
 def test_traits(machine, expected):
@@ -85,8 +92,10 @@ def test_traits(machine, expected):
 
 
 @pytest.mark.parametrize("make", [Plain, Atomic, InTable])
-def test_equal_states_read_alike(make):
-    state = access_to(machine := make())
+@pytest.mark.parametrize("level", [COMMANDS_ARE_ATOMIC - 1, LEVEL])
+def test_equal_states_read_alike(make, level):
+    manage(machine := make(), level)
+    state = access_to(machine)
     before = state.fingerprint("rows")
     machine.rows[2] = "b"
     assert state.fingerprint("rows") != before
@@ -96,5 +105,6 @@ def test_equal_states_read_alike(make):
         *(decode() for decode in state.decoders(["rows"]).values()),
     )
     assert dict(rows) == {1: "a", 2: "b"}
-    assert (state.digested_size(1 << 30) < 100) == (make is not Plain)
+    is_encoded = make is InTable or (make is Atomic and level < COMMANDS_ARE_ATOMIC)
+    assert (state.digested_size(1 << 30) < 100) == is_encoded
     assert (state.resident_size(1 << 30) < 1 << 20) == (make is InTable)

@@ -1,11 +1,13 @@
 """`Applier`: order of entries, results, digests, faults that stop it, and snapshots."""
 
+from contextlib import suppress
+
 import msgspec
 import pytest
 
 from raftlog.core.entry import CommandId, Entry, EntryKind, create_entry
 from raftlog.core.ids import NOTHING, EntryId, GroupId
-from raftlog.core.versions import Versions
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.command_runner import FAULT, NO_MACHINE, SKIPPED
 from raftlog.machine.applying.faults import FaultReport, NewerCommandVersion
@@ -77,13 +79,14 @@ def test_the_context_has_position_time_and_seeded_random_numbers() -> None:
     assert decode_result(Till.roll, alike[0][0]) != decode_result(Till.roll, alike[1][0])
 
 
-def test_an_undeclared_exception_is_a_fixed_result_and_every_replica_moves_on() -> None:
+@pytest.mark.parametrize("level, total", [(COMMANDS_ARE_ATOMIC - 1, 3002), (LEVEL, 1)])
+def test_an_undeclared_exception_is_a_fixed_result_and_every_replica_moves_on(level: int, total: int) -> None:
     seen: list[FaultReport] = []
-    log, applier = Log(), Applier(Till, on_fault=seen.append)
+    log, applier = Log(), Applier(Till, on_fault=seen.append, versions=Versions(level))
     calls = [encode_call(Till.fail, how) for how in ("bug", "assert", "undeclared")]
     results = applier.apply(log.entry(*map(sessionless, [*calls, encode_call(Till.huge), ADD])))
     assert results[:4] == [FAULT] * 4
-    assert value_of(results[4]) == 3002  # what was changed before the fault stands
+    assert value_of(results[4]) == total  # old logs keep what was changed before the fault
     assert [(f.index, f.ordinal, f.method, type(f.cause)) for f in seen] == [
         (1, 0, "Till.fail", ValueError),
         (1, 1, "Till.fail", AssertionError),
@@ -146,13 +149,26 @@ def test_after_a_fault_that_may_strike_replicas_differently_their_states_are_com
     assert one.digest != two.digest
 
 
-def test_a_command_may_recurse_as_deep_wherever_it_is_run():
+class Diver(Till):
+    @command
+    def sound(self) -> int:
+        with suppress(RecursionError):
+            self.dive()
+        return self.total
+
+
+@pytest.mark.parametrize(
+    "level, method, kind", [(COMMANDS_ARE_ATOMIC - 1, Diver.dive, Kind.FAULT), (LEVEL, Diver.sound, Kind.OK)]
+)
+def test_a_command_may_recurse_as_deep_wherever_it_is_run(level, method, kind):
     def below(frames, run):
         return run() if frames == 0 else below(frames - 1, run)
 
-    log, one, two = Log(), Applier(Till), Applier(Till)
-    entry = log.entry(sessionless(encode_call(Till.dive)))
-    assert one.apply(entry) == below(300, lambda: two.apply(entry)) == [FAULT]
+    log, one, two = Log(), Applier(Diver, versions=Versions(level)), Applier(Diver, versions=Versions(level))
+    entry = log.entry(sessionless(encode_call(method)))
+    [result] = one.apply(entry)
+    assert below(300, lambda: two.apply(entry)) == [result]
+    assert result.kind is kind
     assert one.machine.total == two.machine.total > 500
     assert one.digest == two.digest
 

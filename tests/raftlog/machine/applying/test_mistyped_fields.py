@@ -1,4 +1,7 @@
-"""A command may hold mistyped values as in plain Python, and fails only if it leaves one in the state."""
+"""A command may hold mistyped values as in plain Python, and fails only if it leaves one in the state.
+
+`MistypedFields` judges that at the feature level `JUDGES_FINAL_STATE`, and the commit does at later levels.
+"""
 
 import copy
 import linecache
@@ -122,7 +125,7 @@ class AtomicShop(Shop, atomic=True):
 
 
 class Node(CheckedReplica):
-    def __init__(self, machine=Shop, level=LEVEL):
+    def __init__(self, machine=Shop, level=JUDGES_FINAL_STATE):
         super().__init__(machine, level)
 
     def run(self, script):
@@ -135,17 +138,29 @@ def blamed_line(error):
     ).strip()
 
 
+each_level = pytest.mark.parametrize("level", [JUDGES_FINAL_STATE, LEVEL])
+
+
+@each_level
 @pytest.mark.parametrize("machine", [Shop, AtomicShop])
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_command_acts_as_in_plain_python_unless_it_leaves_a_mistyped_value(machine, kind):
-    node, littered, seen = Node(machine), Node(machine), set()
+def test_a_command_acts_as_in_plain_python_unless_it_leaves_a_mistyped_value(machine, kind, level):
+    node, littered, seen = Node(machine, level), Node(machine, level), set()
+    is_atomic = machine is AtomicShop or level == LEVEL
     for seed in range(50):
         plain, body = Shop(), encode_call(Shop.shuffle, kind, seed)
         setattr(plain, kind, copy.deepcopy(before := copy.deepcopy(getattr(node.state, kind))))
-        expected, result = plain.apply(body, Context()), node.call(Shop.shuffle, kind, seed)
-        left = before if machine is AtomicShop and expected.kind is Kind.ERROR else getattr(plain, kind)
+        # At this level, nothing checks or undoes the changes of a plain instance.
+        expected = plain.apply(body, Context(level=JUDGES_FINAL_STATE))
+        result = node.call(Shop.shuffle, kind, seed)
+        left = before if is_atomic and expected.kind is Kind.ERROR else getattr(plain, kind)
         if all(type(each.cents + each.tax) is int for each in left.values()):
             assert (result, getattr(node.state, kind)) == (expected, left), seed
+        elif level == LEVEL:
+            assert (result.kind, getattr(node.state, kind)) == (Kind.FAULT, before), seed
+            assert re.search(rf"Shop\.{kind}\[\d\]\.(cents|tax) cannot hold", str(node.faults[-1].cause)), (
+                seed
+            )
         else:
             assert result.kind is Kind.FAULT, seed
             assert re.search(r"setattr|changes", blamed_line(node.faults[-1].cause)), seed
@@ -180,22 +195,32 @@ def previewed(shop):
     raise Declined
 
 
-def test_corrected_values_and_scratch_copies_need_no_search(monkeypatch):
+@each_level
+def test_corrected_values_and_scratch_copies_need_no_search(level, monkeypatch):
     monkeypatch.delattr(mistyped_fields, "StateSearch")
-    node = Node()
+    node = Node(level=level)
     assert [node.run(rounded), node.run(previewed)] == [Kind.OK, Kind.ERROR]
     assert node.state.orders[0].cents == 850
 
 
-def test_earlier_levels_fail_in_the_line():
+@each_level
+def test_earlier_levels_fail_in_the_line(level):
     node = Node(level=JUDGES_FINAL_STATE - 1)
     assert [node.run(rounded), node.run(previewed)] == [Kind.FAULT] * 2
-    node.applier.apply(node.log.rise())
+    node.applier.apply(node.log.rise(level=level))
     assert node.run(rounded) is Kind.OK
 
 
-def test_each_command_of_a_batch_and_each_timer_is_judged():
-    node, names = Node(), ["unrounded", "rounded", "unrounded"]
+def is_blamed(error, level):
+    """Return whether an error names the line of `unrounded`, or at the highest level the place of its value."""
+    if level == LEVEL:
+        return re.search(r"(orders|sales)\[(0|\.\.\.)\].* cannot hold", str(error)) is not None
+    return blamed_line(error) == "shop.orders[0].cents *= 0.85"
+
+
+@each_level
+def test_each_command_of_a_batch_and_each_timer_is_judged(level):
+    node, names = Node(level=level), ["unrounded", "rounded", "unrounded"]
     results = node.applier.apply(
         node.log.entry(*(sessionless(encode_call(Shop.run, name)) for name in names))
     )
@@ -204,7 +229,7 @@ def test_each_command_of_a_batch_and_each_timer_is_judged():
     assert [change.ordinal for change in node.applier.timer_changes] == [0, 1, 2]
     node.pass_time(2_000_000)
     assert node.state.orders[0].cents == round(850 * 0.85)
-    assert [blamed_line(fault.cause) for fault in node.faults] == ["shop.orders[0].cents *= 0.85"] * 4
+    assert [is_blamed(fault.cause, level) for fault in node.faults] == [True] * 4
 
 
 def crashing(shop):
@@ -259,6 +284,15 @@ def test_exactly_the_lines_under_a_handler_of_type_errors_raise_at_once(place, m
     assert Node().run(script) is (Kind.ERROR if place in ("first", "middle", "last") else Kind.OK)
 
 
+@pytest.mark.parametrize("place", ["first", "middle", "last"])
+def test_a_commit_lets_no_line_raise_at_once(place, monkeypatch):
+    def script(shop):
+        halved_around_a_handler(shop, place)
+
+    monkeypatch.setitem(globals(), "script", script)
+    assert Node(level=LEVEL).run(script) is Kind.OK
+
+
 def without_earlier_value(shop):
     assign(line := object.__new__(Line), "count", 0.5)
     shop.rows[0].lines.append(line)
@@ -278,6 +312,25 @@ def test_a_failed_update_leaves_no_trace(script, errors):
     node = Node()
     before = node.snapshot()
     assert node.run(script) is (Kind.FAULT if errors else Kind.ERROR)
+    assert [type(fault.cause) for fault in node.faults] == errors
+    assert (node.snapshot(), node.state.orders[0].model_fields_set) == (before, set())
+
+
+@pytest.mark.parametrize(
+    "script, errors",
+    [
+        ("crashing", [KeyError]),
+        ("patched", [TypeError]),
+        ("without_earlier_value", [TypeError]),
+        ("rejected_by_hook", []),
+        ("caught", []),
+        ("scattered", [TypeError]),
+    ],
+)
+def test_a_failed_commit_leaves_no_trace(script, errors):
+    node = Node(level=LEVEL)
+    before = node.snapshot()
+    assert node.call(Shop.run, script).kind is (Kind.FAULT if errors else Kind.ERROR)
     assert [type(fault.cause) for fault in node.faults] == errors
     assert (node.snapshot(), node.state.orders[0].model_fields_set) == (before, set())
 
@@ -334,6 +387,19 @@ def test_a_dict_that_is_completed_later_is_converted():
     assert node.state.orders[0].lines == [node.state.pairs[0].line] == [Line("a", 2)]
 
 
+def completed_apart(shop):
+    shop.orders[0].lines = [first := {"item": "a"}]
+    shop.pairs[0] = changed(Pair(), line=(second := {"item": "a"}))
+    first["count"] = second["count"] = 2
+
+
+def test_a_commit_converts_a_completed_dict_that_is_in_one_place():
+    node = Node(level=LEVEL)
+    assert [node.run(completed), node.run(completed_apart)] == [Kind.FAULT, Kind.OK]
+    assert "one dict would be" in str(node.faults[0].cause)
+    assert node.state.orders[0].lines == [node.state.pairs[0].line] == [Line("a", 2)]
+
+
 def long_loop(shop):
     unrounded(shop)
     first = weakref.ref(changed(Row(), tax=0.5))
@@ -352,7 +418,8 @@ def test_a_long_command_frees_its_scratch_copies_and_nothing_else(machine, monke
 
 @pytest.mark.parametrize("container", [dict[int, Order], Table[int, Order]])
 @pytest.mark.parametrize("correct", [round, float])
-def test_a_migration_is_judged_by_the_new_state(container, correct):
+@each_level
+def test_a_migration_is_judged_by_the_new_state(container, correct, level):
     class Next(Machine, predecessor=Shop):
         name, version = "Shop", 2
         sales: container
@@ -366,29 +433,31 @@ def test_a_migration_is_judged_by_the_new_state(container, correct):
             sale.cents = correct(sale.cents)
 
     node = Node(Next, level=JUDGES_FINAL_STATE - 1)
-    node.applier.apply(node.log.rise(version=2))
+    node.applier.apply(node.log.rise(level=level, version=2))
     if correct is round:
         assert node.state.sales[0].cents == 850
     else:
-        assert "0.85" in blamed_line(node.applier.migrations.failed)
+        assert is_blamed(node.applier.migrations.failed, level)
         assert node.state.orders[0].cents == 1000
 
 
-def test_simulations_report_what_a_command_leaves():
+@each_level
+def test_simulations_report_what_a_command_leaves(level):
     violations = []
-    node = Node(monitored_machines(Shop, violations.append))
+    node = Node(monitored_machines(Shop, violations.append), level)
     assert [node.run(rounded), node.run(unrounded)] == [Kind.OK, Kind.FAULT]
-    assert ["0.85" in blamed_line(each) for each in violations] == [True]
+    assert [is_blamed(each, level) for each in violations] == [True]
 
 
 @pytest.mark.medium
 def test_check_machine_reports_what_a_command_leaves():
     check_machine(Shop, [encode_call(Shop.run, "rounded")])
-    with pytest.raises(AssertionError, match=r"line \d+ was never corrected.*Order.cents"):
+    with pytest.raises(AssertionError, match=r"Shop.orders\[0\].cents cannot hold 850.0"):
         check_machine(Shop, [encode_call(Shop.run, "unrounded")])
 
 
 @pytest.mark.parametrize("machine", [Shop, AtomicShop])
-def test_only_an_atomic_class_reports_a_rollback(machine):
-    (node := Node(machine)).run(patched)
-    assert node.faults[0].is_rolled_back is (machine is AtomicShop)
+@each_level
+def test_in_old_logs_only_an_atomic_class_reports_a_rollback(machine, level):
+    (node := Node(machine, level)).run(patched)
+    assert node.faults[0].is_rolled_back is (machine is AtomicShop or level == LEVEL)

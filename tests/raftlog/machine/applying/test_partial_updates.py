@@ -6,6 +6,7 @@ import traceback
 from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime
 from enum import Enum
+from itertools import product
 from typing import Annotated, Any, NamedTuple
 
 import attrs
@@ -14,7 +15,7 @@ import pytest
 from pydantic import BaseModel
 
 from raftlog import Machine, command, encode_call, query
-from raftlog.core.versions import CHECKS_UPDATES, LEVEL, Versions
+from raftlog.core.versions import CHECKS_UPDATES, JUDGES_FINAL_STATE, LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import verify_snapshot
 from raftlog.machine.calls import decode_result
@@ -172,26 +173,32 @@ class Node:
         return b"".join(self.state.write(self.state.capture()))
 
 
+each_level = pytest.mark.parametrize("level", [JUDGES_FINAL_STATE, LEVEL])
+
+
+@each_level
 @pytest.mark.parametrize("way", WAYS)
-def test_a_dict_becomes_the_declared_class(way):
-    node = Node()
+def test_a_dict_becomes_the_declared_class(way, level):
+    node = Node(level)
     assert node.apply(encode_call(Users.update, way, {"address": BERGEN})).kind is Kind.OK
     assert getattr(node.state, WAYS[way], node.state).address.city == "Bergen"
     node.snapshot()
 
 
 @pytest.mark.parametrize("way", WAYS)
-@pytest.mark.parametrize("level", [CHECKS_UPDATES, LEVEL])
-def test_an_incomplete_dict_fails_with_its_line_and_changes_nothing(way, level):
+@pytest.mark.parametrize("level", [CHECKS_UPDATES, JUDGES_FINAL_STATE, LEVEL])
+def test_an_incomplete_dict_fails_with_its_line_or_place_and_changes_nothing(way, level):
     node = Node(level)
     before = node.snapshot()
     assert node.apply(encode_call(Users.update, way, {"address": {"city": "Bergen"}})).kind is Kind.FAULT
     [fault] = node.faults
-    assert ".address cannot hold this value" in str(fault.cause)
+    place = "Users" if WAYS[way] == "self" else f"Users.{WAYS[way]}"
+    words = f"{place}.address cannot hold {{'city'" if level == LEVEL else ".address cannot hold this value"
+    assert words in str(fault.cause)
     assert "missing required field `street`" in str(fault.cause)
     if level == CHECKS_UPDATES:
         assert "update" in [frame.name for frame in traceback.extract_tb(fault.cause.__traceback__)]
-    else:
+    elif level == JUDGES_FINAL_STATE:
         assert "test_partial_updates.py line" in str(fault.cause)
     assert node.snapshot() == before
 
@@ -202,43 +209,57 @@ def test_a_datetime_is_no_date():
         FieldType(field, is_in_model=True, takes_none=True).convert(datetime(2000, 1, 31, 12, tzinfo=UTC))
 
 
-def test_json_values_become_the_declared_types():
-    node = Node()
+@each_level
+def test_json_values_become_the_declared_types(level):
+    node = Node(level)
     changes = {"born": "2000-01-31", "plan": "paid", "earlier": [BERGEN]}
     node.apply(encode_call(Users.update, "model_copy", changes))
     assert node.state.user == User(born=date(2000, 1, 31), plan=Plan.PAID, earlier=[Address(**BERGEN)])
     node.snapshot()
 
 
+@each_level
 @pytest.mark.parametrize(
-    "way, changes, words",
+    "way, changes, old_words, words",
     [
-        ("model_copy", {"nmae": "bob"}, "User has no field 'nmae'"),
-        ("setattr row", {"nmae": "bob"}, "Row has no field 'nmae'"),
-        ("setattr self", {"nmae": "bob"}, "Users has no field 'nmae'"),
-        ("model_copy", {"name": 5}, "User.name cannot hold"),
-        ("model_copy", {"address": {**BERGEN, "flor": 1}}, "`Address` has no field 'flor'"),
-        ("model_copy", {"earlier": [BERGEN, {**BERGEN, "floor": "x"}]}, "User.earlier[1].floor cannot hold"),
-        ("replace", {"address": None}, "Row.address cannot hold"),
-        ("replace", {"age": -1}, "Expected `int` >= 0"),
-        ("setattr row", {"born": "yesterday"}, "Row.born cannot hold"),
+        ("model_copy", {"nmae": "bob"}, "User has no field 'nmae'", "Users.user.nmae is no field"),
+        ("setattr row", {"nmae": "bob"}, "Row has no field 'nmae'", "Users.row.nmae is no field"),
+        ("setattr self", {"nmae": "bob"}, "Users has no field 'nmae'", "Users.nmae is set but not annotated"),
+        ("model_copy", {"name": 5}, "User.name cannot hold", "Users.user.name cannot hold"),
+        ("model_copy", {"address": {**BERGEN, "flor": 1}}, *["`Address` has no field 'flor'"] * 2),
+        (
+            "model_copy",
+            {"earlier": [BERGEN, {**BERGEN, "floor": "x"}]},
+            "User.earlier[1].floor cannot hold",
+            "Users.user.earlier[1] cannot hold",
+        ),
+        ("replace", {"address": None}, "Row.address cannot hold", "Users.row.address cannot hold"),
+        ("replace", {"age": -1}, *["Expected `int` >= 0"] * 2),
+        ("setattr row", {"born": "yesterday"}, "Row.born cannot hold", "Users.row.born cannot hold"),
     ],
 )
-def test_a_value_that_no_snapshot_could_save_is_rejected(way, changes, words):
-    node = Node()
+def test_a_value_that_no_snapshot_could_save_is_rejected(way, changes, old_words, words, level):
+    node = Node(level)
     before = node.snapshot()
     node.apply(encode_call(Users.update, way, changes))
-    assert words in str(node.faults[0].cause)
+    assert (words if level == LEVEL else old_words) in str(node.faults[0].cause)
     assert node.snapshot() == before
 
 
-def test_a_class_converts_its_own_values_first():
-    assert decode_result(Users.convert, Node().apply(encode_call(Users.convert, "Bergen B"))) == "Bergen"
+@each_level
+def test_a_class_converts_its_own_values_first(level):
+    assert decode_result(Users.convert, Node(level).apply(encode_call(Users.convert, "Bergen B"))) == "Bergen"
 
 
 @pytest.mark.parametrize("method", [Users.patch, Users.patch_by_fields])
-@pytest.mark.parametrize("given", [{"name": "bob"}, {"name": None}, {"address": BERGEN}])
-def test_a_patch_changes_only_the_given_fields(method, given):
+@pytest.mark.parametrize(
+    "given, level",
+    [
+        *product([{"name": "bob"}, {"address": BERGEN}], [JUDGES_FINAL_STATE, LEVEL]),
+        ({"name": None}, JUDGES_FINAL_STATE),
+    ],
+)
+def test_a_patch_changes_only_the_given_fields(method, given, level):
     text = json.dumps({"patch": given}).encode()
     bodies = [
         encode_call(method, Patch(**given)),
@@ -247,12 +268,20 @@ def test_a_patch_changes_only_the_given_fields(method, given):
         method.call.encode(*decode_arguments(method, text)),
     ]
     for body in bodies:
-        node = Node()
+        node = Node(level)
         node.apply(body)
         user = json.loads(result_json(Users.read, node.applier.query(encode_call(Users.read))))
         assert user["name"] == given.get("name", "ann")
         assert user["address"]["city"] == given.get("address", {"city": "Oslo"})["city"]
         node.snapshot()
+
+
+@pytest.mark.parametrize("method", [Users.patch, Users.patch_by_fields])
+def test_a_patch_cannot_store_none_against_an_annotation(method):
+    before = (node := Node()).snapshot()
+    assert node.apply(encode_call(method, Patch(name=None))).kind is Kind.FAULT
+    assert "Users.user.name cannot hold None" in str(node.faults[0].cause)
+    assert node.snapshot() == before
 
 
 def test_commands_of_earlier_levels_and_other_code_are_not_checked():

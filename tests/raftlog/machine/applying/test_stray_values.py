@@ -5,6 +5,7 @@ from typing import TypedDict
 import pytest
 
 from raftlog import Machine, command
+from raftlog.core.versions import JUDGES_FINAL_STATE, LEVEL
 from raftlog.machine.applying.stray_values import StrayValues
 from raftlog.machine.result import Kind
 from tests.raftlog.machine.applying.records import CheckedReplica, Order, Price, Row
@@ -60,8 +61,9 @@ class Ledger(Machine):
         "self.members.add(x)",
     ],
 )
-def test_a_stray_value_fails_the_command_and_is_undone(statement, ending):
-    before = (node := CheckedReplica(Ledger)).snapshot()
+@pytest.mark.parametrize("level", [JUDGES_FINAL_STATE, LEVEL])
+def test_a_stray_value_fails_the_command_and_is_undone(statement, ending, level):
+    before = (node := CheckedReplica(Ledger, level)).snapshot()
     assert node.call(Ledger.spread, statement, ending).kind is Kind.FAULT
     assert node.snapshot() == before
 
@@ -71,7 +73,7 @@ def test_a_stray_value_fails_the_command_and_is_undone(statement, ending):
     "value, left, text", [("x", 2.75, "has no known earlier"), ("str(x)", "2.75", "has no known earlier")]
 )
 def test_a_fault_reports_values_outside_the_sample(ending, value, left, text):
-    (node := CheckedReplica(Ledger)).call(
+    (node := CheckedReplica(Ledger, JUDGES_FINAL_STATE)).call(
         Ledger.spread, f"self.many[20].tax = {value}; self.total = 8", ending
     )
     assert (node.state.many[20].tax, node.state.total) == (left, 8)
@@ -79,8 +81,16 @@ def test_a_fault_reports_values_outside_the_sample(ending, value, left, text):
         raise node.faults[0].cause
 
 
+@pytest.mark.parametrize("value", ["x", "str(x)"])
+def test_a_commit_needs_no_sample(value):
+    before = (node := CheckedReplica(Ledger)).snapshot()
+    node.call(Ledger.spread, f"self.many[20].tax = {value}; self.total = 8", "scratch")
+    assert "Ledger.many[20].tax cannot hold" in str(node.faults[0].cause)
+    assert node.snapshot() == before
+
+
 def test_each_command_has_its_own_sample():
-    node = CheckedReplica(Ledger)
+    node = CheckedReplica(Ledger, JUDGES_FINAL_STATE)
     node.call(Ledger.spread, "self.total = 8", "scratch")
     node.call(Ledger.spread, "self.total = x; self.long += [x, 1]", "scratch")
     assert (node.state.total, node.state.long[39:]) == (8, [39, 1])
@@ -88,13 +98,13 @@ def test_each_command_has_its_own_sample():
 
 def test_a_correct_command_needs_no_search_and_is_not_blamed_for_older_values(monkeypatch):
     monkeypatch.delattr(StrayValues, "remove")
-    node = CheckedReplica(Ledger)
+    node = CheckedReplica(Ledger, JUDGES_FINAL_STATE)
     node.state.total = node.state.many[20].tax = 0.5
     assert node.call(Ledger.spread, "self.long.append(round(x))", "scratch").kind is Kind.OK
 
 
 def test_a_fault_keeps_what_earlier_commands_have_stored():
-    state = (node := CheckedReplica(Ledger)).state
+    state = (node := CheckedReplica(Ledger, JUDGES_FINAL_STATE)).state
     state.many, state.members = {0.5: Row(), **state.many}, {0.5, *range(40)}
     state.many[20].tax = 0.5
     assert node.call(Ledger.spread, "pass", "crash").kind is Kind.FAULT

@@ -19,7 +19,7 @@ from sortedcontainers import SortedDict, SortedList
 
 from raftlog import Context, Event, Machine, Table, TableLimitExceeded, command, query
 from raftlog.checks.detectors.key_access import watching_keys
-from raftlog.core.versions import HAS_SAVEPOINTS
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, HAS_SAVEPOINTS
 from raftlog.machine.atomic import limits, savepoints
 from raftlog.machine.calls import encode_call
 from raftlog.machine.event import EventBuffer
@@ -457,8 +457,20 @@ def test_a_block_that_cannot_roll_back_does_not_start():
         def migrate(self, old):
             self.run(Context())
 
+    class SavesItself(Machine):
+        run = Runner.run
+
+        def capture(self): ...
+
+        def write(self, view): ...
+
+        def restore(self, chunks, version): ...
+
     in_command(Shop(), lambda context: None, reused := Context())
-    with pytest.raises(TypeError, match="atomic=True"):
+    with pytest.raises(TypeError, match="its own capture, write and restore"):
+        in_command(SavesItself(), work, reused)
+    in_command(Shop(), lambda context: None, reused := Context(level=COMMANDS_ARE_ATOMIC - 1))
+    with pytest.raises(TypeError, match=f"need feature level {COMMANDS_ARE_ATOMIC}"):
         in_command(Runner(), work, reused)
     with pytest.raises(RuntimeError, match="upgrade all its members"):
         in_command(Shop(), work, Context(level=HAS_SAVEPOINTS - 1))

@@ -22,6 +22,7 @@ from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.taking_over import table_takeover
 from raftlog.machine.taking_over.takeover import StateLost, Takeover
+from raftlog.machine.tracking.containers import plain_class
 from tests.raftlog.machine.taking_over.support import CappedRow, NarrowerRow, Row, WiderRow
 from tests.support.codes import code_named
 from tests.support.logs import Log, snapshot
@@ -128,8 +129,8 @@ def test_a_restore_replaces_the_initial_rows():
 
 
 @pytest.mark.parametrize("before", ["table", "dict"])
-@pytest.mark.parametrize("after", ["table", "atomic"])
-def test_an_atomic_class_keeps_the_default_that_a_field_was_added_with(before, after):
+@pytest.mark.parametrize("after", ["table", "atomic", "dict"])
+def test_a_class_keeps_the_default_that_a_field_was_added_with(before, after):
     taken = take_over(filled(shop(before)), wider := shop(after, value=WiderRow))
     (second := Applier(wider)).install(taken.state)
     later = make_dataclass("WiderRow", [("item", str), ("count", int), ("note", str, "other")])
@@ -279,7 +280,7 @@ def test_a_migration_copies_or_renames_rows(tmp_path, before, after):
         versions, machine = first_of(shop(after, name=name, predecessor=shop(before), **members), tmp_path)
         machine = versions.migrate(machine, 2)
         rows = getattr(machine, name)
-        assert (rows, machine.sold, type(rows) is dict) == (ROWS, 7, after != "table")
+        assert (rows, machine.sold, plain_class(rows) is dict) == (ROWS, 7, after != "table")
         assert has_only_files_of(tmp_path, machine)
 
 

@@ -23,6 +23,7 @@ from raftlog import (
     command,
     query,
 )
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC
 from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.division import attributes_marked
 from raftlog.machine.event import EventBuffer
@@ -88,7 +89,7 @@ class WithTable(Plain):
     names: Table[str, int]
 
 
-@pytest.mark.parametrize("cls", [Atomic, WithTable])
+@pytest.mark.parametrize("cls", [Plain, Atomic, WithTable])
 @pytest.mark.parametrize("failure", ["declared", "undeclared", "result", "value", "attribute"])
 def test_a_command_that_raises_changes_nothing(cls, failure):
     machine, context = cls(), Context()
@@ -101,10 +102,10 @@ def test_a_command_that_raises_changes_nothing(cls, failure):
     assert (list(machine.recent), list(machine.tags["all"])) == (["b", "c"], ["a", "b", "c"])
 
 
-def test_the_base_class_keeps_its_partial_changes_and_has_the_same_snapshots():
+def test_in_old_logs_the_base_class_keeps_its_partial_changes_and_has_the_same_snapshots():
     plain, atomic = Plain(), Atomic()
     with pytest.raises(KeyError):
-        plain.add(Context(), "undeclared")
+        plain.add(Context(level=COMMANDS_ARE_ATOMIC - 1), "undeclared")
     atomic.restore(snapshot(plain), 1)
     assert plain.count == atomic.count == 1
     assert snapshot(atomic) == snapshot(plain)

@@ -140,7 +140,7 @@ class Careless(Machine):
 
     def session_ended(self, session: int, context: Context) -> None:
         self.count += 1
-        if self.count > 1:
+        if context.index > 3:
             signal.default_int_handler(signal.SIGINT, None)
         raise ZeroDivisionError
 
@@ -151,6 +151,7 @@ def test_an_exception_in_session_ended_is_reported_and_changes_no_answer() -> No
     replica.one(open_for(2_000), after=1)
     assert replica.one(EXPIRE, after=2 * SECOND - 1) == 1
     assert [fault.method for fault in replica.faults] == ["Careless.session_ended"]
+    assert replica.applier.machine.count == 0
     with pytest.raises(ApplyStopped):  # as in a command, this node alone has a problem
         replica.one(EXPIRE, after=SECOND)
 

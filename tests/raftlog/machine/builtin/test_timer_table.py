@@ -8,7 +8,7 @@ from raftlog import Context, Kind, Machine, MachineError, SqlMachine, Table, com
 from raftlog.core.deployment import Deployment
 from raftlog.core.entry import Command, CommandId, EntryKind
 from raftlog.core.ids import EntryId
-from raftlog.core.versions import HAS_TIMERS, Versions
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, HAS_TIMERS, LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import FaultReport
 from raftlog.machine.applying.state_digests import state_digest
@@ -79,11 +79,19 @@ def test_a_leader_whose_clock_is_ahead_runs_only_timers_that_trust_it() -> None:
         assert replica.machine.rung == ["trusting", "duration", "date"]
 
 
-@pytest.mark.parametrize("declared, left", [(True, ["other"]), (False, ["tea"])])
-def test_a_declared_error_takes_back_changes_of_timers_and_a_fault_does_not(
-    declared: bool, left: list[str]
+@pytest.mark.parametrize(
+    "level, declared, left",
+    [
+        (COMMANDS_ARE_ATOMIC - 1, True, ["other"]),
+        (COMMANDS_ARE_ATOMIC - 1, False, ["tea"]),
+        (LEVEL, True, ["other"]),
+        (LEVEL, False, ["other"]),
+    ],
+)
+def test_an_error_takes_back_changes_of_timers_except_for_a_fault_in_an_old_log(
+    level: int, declared: bool, left: list[str]
 ) -> None:
-    log, applier = Log(), Applier(Alarms)
+    log, applier = Log(), Applier(Alarms, versions=Versions(level))
     applier.apply(log.entry(call(Alarms.set, "other", 0), call(Alarms.set_and_fail, "tea", declared)))
     assert names(applier) == left
 

@@ -16,13 +16,18 @@ import msgspec
 import pytest
 from sortedcontainers import SortedDict, SortedList
 
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.applying.class_check import check_class
 from raftlog.machine.applying.snapshot_check import verify_snapshot
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.serialization import MachineRefused
+from raftlog.machine.tracking.containers import plain_class
 from raftlog.machine.typed_machine import Machine
 
 EAST = dt.timezone(dt.timedelta(hours=2))
+IN_BERLIN = dt.datetime(2026, 1, 2, tzinfo=zoneinfo.ZoneInfo("Europe/Berlin"))
+each_level = pytest.mark.parametrize("level", [COMMANDS_ARE_ATOMIC - 1, LEVEL])
 
 
 class Colour(enum.IntEnum):
@@ -73,10 +78,12 @@ def machine_with_attribute(annotation: Any, first: Callable[[], Any]) -> type[Ma
     return type("Shop", (Machine,), {"__annotations__": {"held": annotation}, "__init__": make})
 
 
-def save_and_restore(annotation: Any, value: Any, first: Callable[[], Any] = lambda: None) -> Any:
+def save_and_restore(
+    annotation: Any, value: Any, first: Callable[[], Any] = lambda: None, level: int = LEVEL
+) -> Any:
     """What comes back for a value, and for the machine that is restored."""
     shop = machine_with_attribute(annotation, first)
-    lived = Applier(shop)
+    lived = Applier(shop, versions=Versions(level))
     machine: Any = lived.machine
     machine.held = value
     written = list(lived.write(lived.capture()))
@@ -121,9 +128,9 @@ def with_types(value: Any) -> Any:
     """A form that differs wherever a program could see a difference."""
     match value:
         case dict():
-            return type(value), [(with_types(key), with_types(each)) for key, each in value.items()]
+            return plain_class(value), [(with_types(key), with_types(each)) for key, each in value.items()]
         case list() | tuple() | collections.deque() | SortedList():
-            return type(value), list(map(with_types, value))
+            return plain_class(value), list(map(with_types, value))
         case float():
             return math.copysign(1, value), repr(value)
         case msgspec.Struct():
@@ -134,9 +141,16 @@ def with_types(value: Any) -> Any:
             return type(value), repr(value)
 
 
+@each_level
 @pytest.mark.parametrize("annotation, value", RESTORED_VALUES)
-def test_a_restored_value_equals_the_saved_one(annotation: Any, value: Any) -> None:
-    assert with_types(save_and_restore(annotation, value)) == with_types(value)
+def test_a_restored_value_equals_the_saved_one(annotation: Any, value: Any, level: int) -> None:
+    assert with_types(save_and_restore(annotation, value, level=level)) == with_types(value)
+
+
+def test_a_named_zone_is_restored_and_at_old_levels_refused() -> None:
+    assert with_types(save_and_restore(dt.datetime, IN_BERLIN)) == with_types(IN_BERLIN)
+    with pytest.raises(SnapshotRefused, match=r"Shop.held .* keep times in UTC"):
+        save_and_restore(dt.datetime, IN_BERLIN, level=COMMANDS_ARE_ATOMIC - 1)
 
 
 def test_nan_is_restored() -> None:
@@ -171,11 +185,12 @@ CONTAINERS: list[tuple[Any, Callable[[], Any], Any]] = [
 ]  # fmt: skip
 
 
+@each_level
 @pytest.mark.parametrize("annotation, first, value", CONTAINERS)
 def test_a_restored_container_has_the_type_that_init_gives_it(
-    annotation: Any, first: Callable[[], Any], value: Any
+    annotation: Any, first: Callable[[], Any], value: Any, level: int
 ) -> None:
-    back = save_and_restore(annotation, value, first)
+    back = save_and_restore(annotation, value, first, level)
     assert with_types(back) == with_types(value)
     assert getattr(back, "maxlen", None) == getattr(value, "maxlen", None)
     if isinstance(back, collections.defaultdict):
@@ -190,7 +205,6 @@ LOST: list[tuple[Any, Any, str]] = [
     (dict[int, int], {Colour.RED: 1}, r"a key of Shop.held \(<Colour.* is of type Colour and comes"),
     (tuple[int, float], Pair(1, 2.0), "is of type Pair and comes back as tuple"),
     (bytes, bytearray(b"x"), "is of type bytearray and comes back as bytes"),
-    (dt.datetime, dt.datetime(2026, 1, 2, tzinfo=zoneinfo.ZoneInfo("Europe/Berlin")), "Shop.held .* keep times in UTC"),
     (dt.datetime, dt.datetime(2026, 1, 2, tzinfo=dt.timezone(dt.timedelta(hours=2), "CEST")), "keep times in UTC"),
     (list[dt.datetime], [dt.datetime(2026, 1, 2, fold=1)], "keep times in UTC"),  # noqa: DTZ001
     (list[Doubled], [Doubled(1)], "an object in it changes when it is made again, perhaps in __post_init__"),
@@ -200,10 +214,13 @@ LOST: list[tuple[Any, Any, str]] = [
 ]  # fmt: skip
 
 
+@each_level
 @pytest.mark.parametrize("annotation, value, why", LOST)
-def test_values_that_a_snapshot_would_change_are_refused(annotation: Any, value: Any, why: str) -> None:
+def test_values_that_a_snapshot_would_change_are_refused(
+    annotation: Any, value: Any, why: str, level: int
+) -> None:
     with pytest.raises(SnapshotRefused, match=why):
-        save_and_restore(annotation, value)
+        save_and_restore(annotation, value, level=level)
 
 
 @pytest.mark.parametrize(
@@ -258,8 +275,13 @@ class Twice(Machine):
         self.one = self.two = []
 
 
-def test_attributes_that_share_a_container_share_it_after_a_restore() -> None:
-    applier = Applier(Twice)
+def test_attributes_that_share_a_container_are_rejected() -> None:
+    with pytest.raises(MachineRefused, match=r"Twice\.one.*Twice\.two"):
+        check_class(Twice)
+
+
+def test_at_old_levels_attributes_that_share_a_container_share_it_after_a_restore() -> None:
+    applier = Applier(Twice, versions=Versions(COMMANDS_ARE_ATOMIC - 1))
     twice: Any = applier.machine
     twice.one.append(1)
     written = list(applier.write(applier.capture()))

@@ -8,6 +8,7 @@ import pytest
 from pydantic import BaseModel
 
 from raftlog import Machine, Table
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.taking_over.losses import StateLost
@@ -40,7 +41,6 @@ REPAIRS = {
     "None": (dict[str, int], {"a": None, "b": 1}, {"b": 1}, "would lose the key 'a'"),
     "no object": (list[Row], [None, Row("tea", 1)], [Row("tea", 1)], "would lose that item"),
     "a field": (list[Row], [Row("tea", 2.0)], [Row("tea", 2)], "value[...].count holds 2.0"),
-    "a bool": (list[Row], [Row("tea", True)], [Row("tea", 1)], "count holds True"),
     "a default": (list[WiderRow], [WiderRow("tea", 2, None)], [WiderRow("tea", 2)], "would get its default"),
     "nested": (dict[str, Basket], {"a": Basket([1, 2.5])}, {"a": Basket([1, 2])}, "counts[...] holds 2.5"),
     "a model": (list[Model], [Model.model_construct(count=1.5)], [Model(count=1)], "count holds 1.5"),
@@ -48,15 +48,25 @@ REPAIRS = {
 }
 
 
-def holding(hint: object, value: object) -> Applier:
-    old = deployed(shop(value=(hint, type(None))), Log())
+def holding(hint: object, value: object, level: int = LEVEL) -> Applier:
+    old = deployed(shop(value=(hint, type(None))), Log(), level)
     old.machine.value = value
     return old
 
 
+def test_a_bool_in_a_field_for_an_int_needs_a_repair_only_at_old_levels():
+    hint, stored = list[Row], [Row("tea", True)]
+    test_an_approval_repairs_the_value_and_a_restart_does_the_same(
+        hint, stored, [Row("tea", 1)], "count holds True", COMMANDS_ARE_ATOMIC - 1
+    )
+    taken = take_over(holding(hint, stored), shop(value=(hint, type(None)), added=(int, int)))
+    assert (repr(taken.state.machine.value), taken.dropped) == (repr(stored), [])
+
+
+@pytest.mark.parametrize("level", [COMMANDS_ARE_ATOMIC - 1, LEVEL])
 @pytest.mark.parametrize("hint, stored, repaired, text", REPAIRS.values(), ids=REPAIRS)
-def test_an_approval_repairs_the_value_and_a_restart_does_the_same(hint, stored, repaired, text):
-    old, new = holding(hint, stored), shop(value=(hint, type(None)), added=(int, int))
+def test_an_approval_repairs_the_value_and_a_restart_does_the_same(hint, stored, repaired, text, level):
+    old, new = holding(hint, stored, level), shop(value=(hint, type(None)), added=(int, int))
     with pytest.raises(StateLost, match=re.escape(text)):
         take_over(old, new)
     taken = take_over(old, new, accepts_loss=True)

@@ -49,7 +49,7 @@ def take_over(old: Applier, machine: type[Machine], *, accepts_loss: bool = Fals
     return Takeover(Applier(machine), accepts_loss=accepts_loss).restore(snapshot(old))
 
 
-def deployed(machine: type[Machine], log: Log) -> Applier:
-    applier = Applier(machine, code=code_named("Old"), versions=Versions(LEVEL, 1))
+def deployed(machine: type[Machine], log: Log, level: int = LEVEL) -> Applier:
+    applier = Applier(machine, code=code_named("Old"), versions=Versions(level, 1))
     applier.apply(log.no_op(encode_record(Switch(None, (), applier.gate.code, stored_names(machine)))))
     return applier
