@@ -8,7 +8,6 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect as shapes
 
-from raftlog.machine.atomic.unstored import Finder, check_derived, check_unstored, unstored_finder
 from raftlog.machine.saving.attributes import stored_type
 from raftlog.machine.saving.plain_data import is_immutable
 from raftlog.machine.serialization import has_post_init, has_private_fields
@@ -23,6 +22,7 @@ from raftlog.machine.values.nodes import (
     walk_type,
 )
 from raftlog.machine.values.type_tree import is_native, type_tree
+from raftlog.machine.values.unstored import Finder, check_derived, check_unstored, unstored_finder
 
 NO_ENCODING: Final = (TypeError, ValueError, OverflowError)
 _NIL: Final = msgspec.msgpack.encode(None)
@@ -56,7 +56,7 @@ class ValueCodec:
         self._encode_fields = codec_of(tree, STATE).encode
         self.encode = msgspec.msgpack.Encoder().encode if is_plain else self._encode_fields
         self._encode_with_zones = (
-            codec_of(tree, STATE._replace(check_zone=_check_zone)).encode if has_times else self.encode
+            self.encode if is_plain else codec_of(tree, STATE._replace(check_zone=_check_zone)).encode
         )
         decode = own_decode or _with_fallback(
             msgspec.msgpack.Decoder(stored_type(hint)).decode, codec_of(tree, STATE).decode
