@@ -48,6 +48,7 @@ from raftlog.machine.shard_key import ShardBy, ShardRule
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.tracking.state import SLOT
 from raftlog.machine.tracking.undo_log import running
+from raftlog.machine.tracking.value_tree import form_of
 from raftlog.machine.values.caches import with_limited_cache
 from raftlog.machine.values.codec import ARGUMENTS, RESULTS, decoder, own_decoder, own_encoder
 from raftlog.machine.values.converter_warning import Place
@@ -766,10 +767,37 @@ def changes_when_decoded(
 ) -> bool:
     """Return whether an encoded call or result contains an object that decoding changes, as `__post_init__` may do."""
     try:
-        reencoded = (encode or _encode_whole)(decode(body))
+        reencoded = (encode or _encode_whole)(value := decode(body))
     except ValueError:  # the receiver will reject the body
         return False
-    return reencoded != body and _split_body(reencoded) != _split_body(body)  # 3 may arrive as 3.0
+    if reencoded == body:
+        return False
+    sent, arrived = _split_body(body), _split_body(reencoded)
+    if sent == arrived:  # 3 may arrive as 3.0
+        return False
+    # `omit_defaults` leaves out an empty list or dict, but not the tracked container that a state has in its place.
+    return not (_omits_defaults(value) and _lacks_only_defaults(sent, arrived))
+
+
+def _omits_defaults(value: Any) -> bool:
+    """Return whether a value contains a struct with `omit_defaults`."""
+    if isinstance(value, msgspec.Struct) and value.__struct_config__.omit_defaults:
+        return True
+    cls: type = type(value)
+    return (form := form_of(cls)) is not None and any(map(_omits_defaults, form.parts(value)))
+
+
+def _lacks_only_defaults(sent: Any, arrived: Any) -> bool:
+    """Return whether two untyped values are equal, except for the fields that an empty container has kept in `sent`."""
+    if isinstance(sent, dict) and isinstance(arrived, dict):
+        return arrived.keys() <= sent.keys() and all(
+            _lacks_only_defaults(item, arrived[key]) if key in arrived else item in ([], {})
+            for key, item in sent.items()
+        )
+    if isinstance(sent, list) and isinstance(arrived, list):  # an `array_like` struct omits its last fields
+        is_whole = len(sent) == len(arrived) or (len(sent) > len(arrived) and sent[-1] in ([], {}))
+        return is_whole and all(map(_lacks_only_defaults, sent, arrived))
+    return bool(sent == arrived)
 
 
 def _encode_whole(value: object) -> bytes:

@@ -68,6 +68,11 @@ class Remove(msgspec.Struct, tag=True, rename="camel", omit_defaults=True):
     all_of: list[Item] = []
 
 
+class Compact(msgspec.Struct, array_like=True, omit_defaults=True):
+    count: int = 0
+    notes: dict[str, int] = {}
+
+
 @dataclass
 class Box(Generic[T]):
     held: T
@@ -154,6 +159,7 @@ WHOLE: list[tuple[Any, Any]] = [
     (Typed, {"item": Item("tea")}),
     (Append | Remove, Remove([Item("tea")])),
     (list[Append | Remove], [Append(Item("tea")), Remove()]),
+    (Compact, Compact()),
     (Box[int], Box(3)),
     (Slotted, Slotted(x=2)),
     (Trimmed, Trimmed(" a ")),
