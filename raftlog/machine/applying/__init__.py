@@ -8,6 +8,7 @@
 - `faults`: decides whether an exception becomes a result or stops the replica.
 - `isolation`: gives the user's code the same interpreter settings on every thread.
 - `partial_updates`, `state_classes`: convert what `model_copy`, `replace` and `setattr` put into the state's objects.
+- `plain_calls`: makes a direct call on a plain instance, as in a unit test, a transaction.
 - `class_versions`: which version of the user's class runs.
 - `group_state`, `snapshot_check`: write and restore a snapshot, and verify a new one.
 - `live_rows`: rewrites a snapshot without the files of its tables, for backups and archives.

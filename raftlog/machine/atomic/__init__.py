@@ -11,12 +11,11 @@ feature levels 10 and 11.
 - `store`: the tables of one instance, and the beginning and end of its calls.
 - `transaction`: the rows that one call has fetched or assigned.
 - `sweeping`, `level10`: when a long call forgets rows, now and in old logs.
-- `savepoints`, `object_image`: roll back a block within a call, and restore its objects in place.
+- `savepoints`: rolls back the rows that a block within a call has changed.
 - `access`: reads, measures, divides and releases a state between calls.
 - `read_tracker`: which rows a watched query has read.
 - `paging`: the built-in query behind the pages of rows in the console and in `raftlog tables`.
-- `comparison`, `references`: find the rows that a long call has not changed, and can no longer reach.
-- `unstored`: the rules for attributes that are no fields.
+- `comparison`: finds the rows that a long call has not changed.
 - `key_codec`, `value_codec`, `limits`: the encodings of keys and values, and their max sizes.
 - `rows`, `record_index`, `record_file`: a table's encoded rows, where their records are, and the files that hold those.
 - `table_stream`, `index_base`: the chunks of a snapshot with tables, and the part of an index that snapshots share.

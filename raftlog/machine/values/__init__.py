@@ -9,6 +9,8 @@
 - `validator_methods`: the validators that a plain class declares as methods.
 - `converter_warning`: names the fields and parameters whose rules may be skipped.
 - `object_fields`: the fields of objects, and the data that an object would lose.
+- `unstored`: the rules for attributes that are no fields.
+- `references`: finds the values that the running code can no longer reach.
 - `field_values`: converts a value that a command stores to the declared type of its field.
 - `caches`: cached properties and methods whose values last for one command.
 - `cache_costs`: warns of the caches that take long to rebuild.

@@ -14,6 +14,7 @@ from raftlog.machine.builtin.sessions import EXPIRED, GONE, LOST, SessionLimits,
 from raftlog.machine.calls import encode_call
 from raftlog.machine.method import command
 from raftlog.machine.result import Kind, Result
+from raftlog.machine.rollback import ROLLED_BACK
 from raftlog.machine.state_machine import SESSIONS, Context
 from raftlog.machine.typed_machine import Machine
 from tests.raftlog.machine.reference_sessions import SlowSession, SlowTable
@@ -289,7 +290,8 @@ def test_commands_admitted_together_match_single_ones(
         commands = [command for part in parts for command in commands_of(part, ids, following)]
         entry = log.entry(*commands)
         results = together.apply(entry)
-        assert results == slow.apply(commands, alone.run)
+        # Only the session table keeps the mark of a rollback.
+        assert results == [FAULT if each == ROLLED_BACK else each for each in slow.apply(commands, alone.run)]
         assert results == apply_in_slices(sliced, entry, lambda: clock() + slice_)
         assert together.sessions.stored() == sliced.sessions.stored() == slow.stored()
         stream = list(together.write(together.capture()))
@@ -357,4 +359,4 @@ class Padded(Machine):
         try:
             return self.apply(asked.body, Context(group=META_GROUP))
         except ValueError:
-            return FAULT
+            return ROLLED_BACK
