@@ -291,7 +291,7 @@ def undo_splice(node: Any, start: int, old: list[Any], new: list[Any], length: i
     node._replace(start, start + len(old) + len(node) - length, old)
 
 
-class TrackedList(TrackedSequence, list[Any]):
+class TrackedList(TrackedSequence, list[Any]):  # type: ignore[misc]
     __slots__ = _SLOTS
     _plain = list
 
@@ -410,7 +410,7 @@ class TrackedDeque(TrackedSequence, collections.deque[Any]):
         start = slice(at, None).indices(len(self))[0]
         self._splice(start, start, [value])
 
-    def pop(self) -> Any:
+    def pop(self) -> Any:  # type: ignore[override]
         return self._pop_at(len(self) - 1)
 
     def popleft(self) -> Any:
