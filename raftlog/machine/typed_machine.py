@@ -120,7 +120,7 @@ class Machine(StateMachine):
     - Attributes are subclasses of `dict`, `list`, `set` and so on, and hold live objects. A new value is copied into
       the state when its command ends. A `Table` may be larger than memory (`raftlog docs tables`).
     - The cost of a transaction follows the change, but undoing a removal from a dict rebuilds that dict.
-    - A write that bypasses an object's class is not rolled back: `vars(obj)`, `obj.__dict__`, `object.__setattr__`,
+    - A write that bypasses an object's class is not rolled back: `object.__setattr__(item, name, value)`,
       `list.append(items, item)`. `check_machine` reports such a write.
     - A command whose result is too large to send has not raised, so its changes remain.
     - Constants are annotated with `ClassVar`, or with `Final` and a value.

@@ -1,13 +1,14 @@
 """Redirects functions that CPython implements in C, so that references which already exist follow.
 
 Replacing a module's attribute would miss `from heapq import heappush`, and every stored reference. So this module
-changes the function object itself. It is the only place that writes into CPython's objects, and its tests run on every
-supported Python.
+changes the function object itself. The `__dict__` of a class's instances can be redirected too. This is the only place
+that writes into CPython's objects, and its tests run on every supported Python.
 """
 
 import ctypes
+import gc
 from collections.abc import Callable
-from types import BuiltinFunctionType, ModuleType
+from types import BuiltinFunctionType, GetSetDescriptorType, ModuleType
 from typing import Any, ClassVar, Final
 
 _TAKES_TUPLE_AND_DICT: Final = 0x1 | 0x2
@@ -31,6 +32,15 @@ class _Function(ctypes.Structure):
     )  # fmt: skip
 
 
+class _Accessors(ctypes.Structure):
+    """`PyGetSetDef`."""
+
+    _fields_: ClassVar[Any] = (
+        ("name", ctypes.c_char_p), ("get", ctypes.c_void_p), ("set", ctypes.c_void_p), ("doc", ctypes.c_char_p),
+        ("closure", ctypes.py_object),
+    )  # fmt: skip
+
+
 class _Owner(ModuleType):
     """The `__self__` of a redirected function."""
 
@@ -38,6 +48,10 @@ class _Owner(ModuleType):
 _new_function: Final = ctypes.PYFUNCTYPE(ctypes.py_object, *[ctypes.c_void_p] * 3)(
     ("PyCFunction_NewEx", ctypes.pythonapi)
 )
+_new_descriptor: Final = ctypes.PYFUNCTYPE(ctypes.py_object, ctypes.py_object, ctypes.c_void_p)(
+    ("PyDescr_NewGetSet", ctypes.pythonapi)
+)
+_drop_cached_lookups: Final = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyType_Modified", ctypes.pythonapi))
 _keep_forever: Final = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("Py_IncRef", ctypes.pythonapi))
 
 
@@ -74,6 +88,34 @@ def redirect(builtin: Callable[..., Any], wrap: Callable[[Callable[..., Any]], C
 
 def is_redirected(builtin: Callable[..., Any]) -> bool:
     return isinstance(getattr(builtin, "__self__", None), _Owner)
+
+
+def redirect_members(cls: type, wrap: Callable[[Callable[[Any], Any]], Callable[[Any], Any]]) -> None:
+    """Make `vars(item)` and `item.__dict__` call `wrap(original)(item)`, for the instances of a class.
+
+    Reading an attribute is not affected. Does nothing if the instances have no ordinary `__dict__`, or if a base class
+    has been redirected.
+    """
+    members = next((vars(base) for base in cls.__mro__ if "__dict__" in vars(base)), {"__dict__": None})
+    if type(original := members["__dict__"]) is not GetSetDescriptorType or _MEMBERS in members:
+        return
+    # A property as `__dict__` itself would hide all attributes from `inspect.getattr_static`, and from protocols.
+    type.__setattr__(cls, _MEMBERS, property(wrap(original.__get__)))
+    # A class rejects the assignment of `__dict__`, so this writes behind its mapping proxy.
+    gc.get_referents(vars(cls))[0]["__dict__"] = _new_descriptor(cls, ctypes.addressof(_member_accessors))
+    _drop_cached_lookups(cls)
+
+
+_MEMBERS: Final = "__raftlog_members__"
+_member_accessors: Final = _Accessors(
+    b"__dict__",
+    ctypes.cast(ctypes.pythonapi.PyObject_GenericGetAttr, ctypes.c_void_p),
+    ctypes.cast(ctypes.pythonapi.PyObject_GenericSetDict, ctypes.c_void_p),
+    None,
+    _MEMBERS,
+)
+"""Python calls a getter with the instance and the closure, so this getter reads the attribute `_MEMBERS`."""
+_keep_forever(_member_accessors)
 
 
 def _address_of(value: object) -> int:

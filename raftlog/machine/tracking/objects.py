@@ -1,16 +1,20 @@
 """Makes the classes of stored objects log their writes, through a `__setattr__` and a `__delattr__`.
 
-A class gets these methods when a state first adopts one of its instances, so a client never has them. `vars(item)`
-and `object.__setattr__` bypass them.
+A class gets these methods when a state first adopts one of its instances, so a client never has them. Fetching an
+object's `__dict__` in a call counts as a write to all its fields. Only `object.__setattr__` bypasses the log.
 """
 
+import sys
 import weakref
 from collections.abc import Callable
 from functools import cache, partial
-from typing import Any
+from typing import Any, Final
 
 from raftlog.machine.tracking.undo_log import ABSENT, running
 from raftlog.machine.values.object_fields import set_field
+
+_READERS: Final = sys.stdlib_module_names | {"raftlog", "pydantic"}
+"""The packages that only read the `__dict__` of a stored object, or whose writes are logged in another way."""
 
 _plain_states: "tuple[weakref.ref[Any], ...]" = ()
 """The states of plain instances, whose objects a unit test may change between two calls."""
@@ -26,7 +30,10 @@ def watch_between_calls(state: Any) -> None:
 @cache
 def log_writes(cls: type) -> None:
     """Let the instances of a class log their writes while they belong to a state."""
+    from raftlog.util.redirect import redirect_members
+
     _intercept(cls, _before_stored_write)
+    redirect_members(cls, _logging_members)
 
 
 @cache
@@ -83,6 +90,17 @@ def _before_stored_write(target: object, name: str, is_deletion: bool) -> None:
             return
     if id(target) in state.nodes.objects:
         state.nodes.tracker_of(target).log_write(state.log, target, name, is_deletion)
+
+
+def _logging_members(members_of: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    def members(target: object) -> Any:
+        found = members_of(target)
+        if (state := running.state) is not None and id(target) in state.nodes.objects:
+            if sys._getframe(1).f_globals.get("__name__", "").partition(".")[0] not in _READERS:
+                state.nodes.tracker_of(target).log_members(state.log, target, found)
+        return found
+
+    return members
 
 
 def _before_any_write(target: object, name: str, is_deletion: bool) -> None:

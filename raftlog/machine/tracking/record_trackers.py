@@ -2,6 +2,8 @@
 
 import copy
 from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
+from inspect import getattr_static, isdatadescriptor, isfunction, ismemberdescriptor
 from itertools import repeat
 from operator import attrgetter, is_, itemgetter
 from typing import Any, Final
@@ -15,7 +17,7 @@ from raftlog.machine.tracking.container_trackers import Change, NodeTracker
 from raftlog.machine.tracking.objects import forbid_writes, log_all_writes, log_writes, undo_attribute
 from raftlog.machine.tracking.trackers import NO_ENCODING, Tracker, Unstorable, exhaust
 from raftlog.machine.tracking.undo_log import ABSENT, UndoLog, Write
-from raftlog.machine.tracking.value_tree import HIDDEN_FIELDS, form_of, is_frozen
+from raftlog.machine.tracking.value_tree import HIDDEN_FIELDS, form_of, is_frozen, is_same
 from raftlog.machine.values.codec import run_init_hooks
 from raftlog.machine.values.nodes import ObjectType, classes_of
 from raftlog.machine.values.ordered_sets import OrderedSet
@@ -181,6 +183,19 @@ class RecordTracker(NodeTracker):
                 f"a stored {self._class.__name__} must keep its field {name}: assign None instead"
             )
 
+    def log_members(self, log: UndoLog, record: Any, members: dict[str, Any]) -> None:
+        """Log the writes that the user's code may be about to make through an object's `__dict__`."""
+        if self._has_plain_fields:
+            log.writes.append((_undo_members, record, self.read(record), members.copy()))
+
+    @cached_property
+    def _has_plain_fields(self) -> bool:
+        """Whether reading and assigning a field runs none of the user's code, which might fetch `__dict__` again."""
+        members = (getattr_static(self._class, name, None) for name in (*self._names, "__getattribute__"))
+        return not any(
+            isfunction(each) or (isdatadescriptor(each) and not ismemberdescriptor(each)) for each in members
+        )
+
     def _hidden_state(self, record: Any) -> Any:
         return None
 
@@ -188,6 +203,8 @@ class RecordTracker(NodeTracker):
         exhaust(map(self._put, repeat(record), self._names, fields))
 
     def is_plain_write(self, write: Write, adoption: Adoption) -> bool:
+        if write[0] is _undo_members:
+            return is_same(vars(write[1]), write[3])
         if self._has_hook or write[0] is undo_attribute:
             return False
         for tracker, old, new in zip(self.parts, write[2], self.read(write[1]), strict=False):
@@ -197,8 +214,8 @@ class RecordTracker(NodeTracker):
 
     def change_of(self, node: Any, writes: Sequence[Write]) -> Change:
         old, new = writes[0][2], self.read(node)
-        changed = [at for at, is_same in enumerate(map(is_, old, new)) if not is_same]
-        has_extras = any(write[0] is undo_attribute for write in writes)
+        changed = [at for at, is_kept in enumerate(map(is_, old, new)) if not is_kept]
+        has_extras = any(write[0] is undo_attribute or write[0] is _undo_members for write in writes)
         return Change([old[at] for at in changed], [new[at] for at in changed], (changed, has_extras))
 
     def check(self, node: Any, change: Change, adoption: Adoption) -> None:
@@ -273,6 +290,12 @@ class RecordTracker(NodeTracker):
     def _changed_by_hook(self, name: str, before: object, after: object) -> Unstorable:
         change = "in another order or form" if before is after else f"as {after!r:.100}"
         return Unstorable(f"is {before!r:.100}, and would come back {change}: {_HOOK_REMEDY}", f".{name}")
+
+
+def _undo_members(record: Any, fields: Sequence[Any], before: dict[str, Any]) -> None:
+    if not is_same(members := vars(record), before):
+        members.clear()
+        members.update(before)
 
 
 def _default_of(field: shapes.Field) -> Any:

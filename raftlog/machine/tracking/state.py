@@ -5,7 +5,6 @@ import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
-from operator import is_
 from types import FrameType
 from typing import Any, Final, Protocol, TypeVar
 
@@ -21,7 +20,7 @@ from raftlog.machine.tracking.plan import Plan
 from raftlog.machine.tracking.tracker_builder import prototype_of, why_untrackable
 from raftlog.machine.tracking.trackers import Tracker, Unstorable
 from raftlog.machine.tracking.undo_log import ABSENT, running
-from raftlog.machine.tracking.value_tree import copy_tree
+from raftlog.machine.tracking.value_tree import copy_tree, is_same
 from raftlog.machine.values.object_fields import SCALAR_TYPES
 
 R = TypeVar("R")
@@ -200,7 +199,7 @@ class TrackedState:
         """Open a call that the caller's frame runs, and return the state whose call this thread was running."""
         if self._call is not None:
             self.end_query(machine)
-        if (before := self._members) is None or self.log.writes or not _is_same(self._read(machine), before):
+        if (before := self._members) is None or self.log.writes or not is_same(self._read(machine), before):
             self.settle(machine)
         outer = running.state
         self._is_query, self._shard, self._call, running.state = is_query, shard, sys._getframe(1), self
@@ -350,7 +349,7 @@ class TrackedState:
             vars(machine)[name] = value
 
     def _restore_members(self, machine: Any, before: dict[str, Any]) -> None:
-        if _is_same(members := self._read(machine), before):
+        if is_same(members := self._read(machine), before):
             return
         for name in _changed_names(members, before):
             if name in self._trackers or (self.plan.is_complete and name not in self.plan.ignored):
@@ -519,10 +518,6 @@ def untracked(machine: Any) -> Iterator[None]:
     finally:
         state.is_managed = was_managed
         state.release()
-
-
-def _is_same(members: dict[str, Any], before: dict[str, Any]) -> bool:
-    return len(members) == len(before) and all(map(is_, members.values(), before.values()))
 
 
 def _changed_names(members: dict[str, Any], before: dict[str, Any]) -> list[str]:

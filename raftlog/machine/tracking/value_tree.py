@@ -77,6 +77,11 @@ def is_frozen(cls: Any) -> bool:
     return bool(getattr(cls.__setattr__, "__name__", "") == "_frozen_setattrs")
 
 
+def is_same(members: dict[str, Any], before: dict[str, Any]) -> bool:
+    """Return whether the members of an object are the very values of an earlier copy."""
+    return members.keys() == before.keys() and all(map(is_, members.values(), before.values()))
+
+
 def nodes_in(value: Any) -> Iterator[Any]:
     """Yield the nodes within a value, once for each reference. The parts of a node are visited only once."""
     waiting, seen = [value], set[int]()

@@ -1,7 +1,11 @@
 """Redirecting a built-in function, also for code that already refers to it."""
 
+import copy
+import inspect
 import subprocess
 import sys
+
+from raftlog.util.redirect import redirect_members
 
 _PROGRAM = """
 import builtins, pickle
@@ -28,3 +32,26 @@ assert pickle.loads(pickle.dumps(isclose)) is isclose
 
 def test_earlier_references_and_specialized_calls_follow_a_redirection():
     subprocess.run([sys.executable, "-c", _PROGRAM], check=True)
+
+
+def test_the_members_of_instances_are_fetched_through_a_redirection_and_stay_ordinary():
+    class Base:
+        pass
+
+    class Derived(Base):
+        pass
+
+    class Slotted:
+        __slots__ = ()
+
+    fetched, item = [], Derived()
+    item.count = 1
+    assert vars(item) == {"count": 1}
+    for cls in (Base, Derived, Slotted):
+        redirect_members(cls, lambda original: lambda target: fetched.append(target) or original(target))
+    assert (item.count, fetched) == (1, [])
+    vars(item)["count"] += 1
+    assert (item.__dict__, fetched) == ({"count": 2}, [item, item])
+    item.__dict__ = {"other": 3}
+    assert inspect.getattr_static(item, "other") == copy.copy(item).other == 3
+    assert not hasattr(Slotted(), "__dict__")

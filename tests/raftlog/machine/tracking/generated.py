@@ -24,6 +24,7 @@ from sortedcontainers import SortedDict, SortedList
 from typing_extensions import TypedDict
 
 from raftlog.machine.tracking.containers import plain_class
+from raftlog.machine.tracking.value_tree import is_frozen
 from raftlog.machine.values.object_fields import field_names
 from raftlog.machine.values.ordered_sets import PLAIN, in_order
 
@@ -352,6 +353,9 @@ def record_of(maker, fields):
             return value
         if rng.random() < 0.3:
             return _replaced(value, name, new)
+        if rng.random() < 0.2 and cls.__dictoffset__ and not is_frozen(cls) and not isinstance(value, tuple):
+            vars(value).update({name: new})
+            return value
         try:
             setattr(value, name, new)
         except (AttributeError, pydantic.ValidationError):  # frozen

@@ -136,6 +136,8 @@ MISTYPED = [
     (Order, Order, lambda s: setattr(s.value, "count", "1"), "Shop.value.count cannot hold '1'"),
     (Order, Order, lambda s: setattr(s.value, "cuont", 1), "Shop.value.cuont is no field of Order"),
     (Order, Order, lambda s: delattr(s.value, "count"), "must keep its field count"),
+    (Order, Order, lambda s: vars(s.value).update(count="1"), "Shop.value.count cannot hold '1'"),
+    (Order, Order, lambda s: s.value.__dict__.update(cuont=1), "Shop.value.cuont is no field of Order"),
     (Order, Order, assign(RushOrder()), "annotate a union of both"),
     (Box[int], lambda: Box(1), lambda s: setattr(s.value, "item", "a"), "Shop.value.item cannot hold 'a'"),
     (
