@@ -1,8 +1,8 @@
 """Redirects functions that CPython implements in C, so that references which already exist follow.
 
 Replacing a module's attribute would miss `from heapq import heappush`, and every stored reference. So this module
-changes the function object itself. The `__dict__` of a class's instances can be redirected too. This is the only place
-that writes into CPython's objects, and its tests run on every supported Python.
+changes the function object itself. The `__dict__` of a class's instances and the methods of a container can be
+redirected too. This is the only place that writes into CPython's objects, and its tests run on every supported Python.
 """
 
 import ctypes
@@ -116,6 +116,14 @@ _member_accessors: Final = _Accessors(
 )
 """Python calls a getter with the instance and the closure, so this getter reads the attribute `_MEMBERS`."""
 _keep_forever(_member_accessors)
+
+
+def set_class(container: object, cls: type) -> None:
+    """Give a built-in container a subclass without slots as its class, or its own class again before it is freed."""
+    assert cls.__basicsize__ == type(container).__basicsize__, "the layout must stay"
+    assert not cls.__dictoffset__, "the layout must stay"
+    place = _address_of(container) + object.__basicsize__ - ctypes.sizeof(ctypes.c_void_p)
+    ctypes.c_void_p.from_address(place).value = _address_of(cls)
 
 
 def _address_of(value: object) -> int:

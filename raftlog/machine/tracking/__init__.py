@@ -9,5 +9,5 @@
 - `trackers`, `container_trackers`, `record_trackers`: what a commit does for each annotated type.
 - `tracker_builder`: derives those trackers from an annotation.
 - `value_tree`: walks and copies values by their classes.
-- `object_image`: lets a savepoint restore the values that log no writes.
+- `new_values`, `object_image`, `tripwires`: let a savepoint restore the new values, which log no writes yet.
 """

@@ -6,10 +6,12 @@ import threading
 from collections.abc import Callable
 from functools import cache, partial
 from types import BuiltinFunctionType
-from typing import Any
+from typing import Any, Final
 
 from raftlog.machine.tracking.containers import TrackedList
+from raftlog.machine.tracking.tripwires import WIRED
 
+_WATCHED: Final = (TrackedList, WIRED[list])
 _once = threading.Lock()
 
 
@@ -27,7 +29,7 @@ def track_heaps() -> None:
 
 def _choosing(in_python: Callable[..., Any], in_c: Callable[..., Any]) -> Callable[..., Any]:
     def call(heap: list[Any], /, *item: Any) -> Any:
-        return in_python(heap, *item) if isinstance(heap, TrackedList) else in_c(heap, *item)
+        return in_python(heap, *item) if isinstance(heap, _WATCHED) else in_c(heap, *item)
 
     return call
 

@@ -4,7 +4,15 @@ A deep copy would not do for a rollback. A command's variables would still refer
 changes through those variables would be lost.
 """
 
-from collections.abc import Callable, Iterable, Iterator, MutableMapping, MutableSequence, MutableSet
+from collections.abc import (
+    Callable,
+    Container,
+    Iterable,
+    Iterator,
+    MutableMapping,
+    MutableSequence,
+    MutableSet,
+)
 from functools import cache, partial
 from itertools import chain, compress, repeat
 from operator import is_
@@ -27,7 +35,8 @@ class ObjectImage:
 
     __slots__ = ("_groups",)
 
-    def __init__(self, values: Iterable[Any]) -> None:
+    def __init__(self, values: Iterable[Any], skipped: Container[int] = ()) -> None:
+        """Leave out the objects whose ids are in `skipped`, and what only they refer to."""
         self._groups: list[tuple[_Form, list[Any], list[Any]]] = []
         """Objects of one class, with the contents of each."""
         seen, level = set[int](), list(values)
@@ -38,12 +47,15 @@ class ObjectImage:
                 if (form := _form_of(cls)) is None:
                     continue
                 objects = list(compress(level, map(is_, classes, repeat(cls))))
-                if not seen.isdisjoint(ids := list(map(id, objects))):
-                    objects = [each for each in objects if id(each) not in seen]
+                if not seen.isdisjoint(ids := list(map(id, objects))) or skipped:
+                    objects = [each for each in objects if id(each) not in seen and id(each) not in skipped]
                 seen.update(ids)
                 self._groups.append((form, objects, contents := list(map(form.read, objects))))
                 below += chain.from_iterable(map(form.parts, contents))
             level = below
+
+    def __len__(self) -> int:
+        return sum(len(objects) for _, objects, _ in self._groups)
 
     def is_current(self) -> bool:
         """Return whether all objects still have the remembered contents."""

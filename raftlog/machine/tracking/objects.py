@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import cache, partial
 from typing import Any, Final
 
+from raftlog.machine.tracking.tripwires import trip
 from raftlog.machine.tracking.undo_log import ABSENT, running
 from raftlog.machine.values.object_fields import set_field
 
@@ -90,14 +91,21 @@ def _before_stored_write(target: object, name: str, is_deletion: bool) -> None:
             return
     if id(target) in state.nodes.objects:
         state.nodes.tracker_of(target).log_write(state.log, target, name, is_deletion)
+    else:
+        trip(target)
 
 
 def _logging_members(members_of: Callable[[Any], Any]) -> Callable[[Any], Any]:
     def members(target: object) -> Any:
         found = members_of(target)
-        if (state := running.state) is not None and id(target) in state.nodes.objects:
-            if sys._getframe(1).f_globals.get("__name__", "").partition(".")[0] not in _READERS:
-                state.nodes.tracker_of(target).log_members(state.log, target, found)
+        if (state := running.state) is None or sys._getframe(1).f_globals.get("__name__", "").partition(".")[
+            0
+        ] in _READERS:
+            return found
+        if id(target) in state.nodes.objects:
+            state.nodes.tracker_of(target).log_members(state.log, target, found)
+        else:
+            trip(target)
         return found
 
     return members

@@ -15,13 +15,12 @@ from raftlog.machine.rollback import mark_rolled_back
 from raftlog.machine.shard_key import ShardNumbers
 from raftlog.machine.tracking.adoption import StoredNodes
 from raftlog.machine.tracking.commit import Commit
-from raftlog.machine.tracking.object_image import ObjectImage
+from raftlog.machine.tracking.new_values import NewValues
 from raftlog.machine.tracking.plan import Plan
 from raftlog.machine.tracking.tracker_builder import prototype_of, why_untrackable
 from raftlog.machine.tracking.trackers import Tracker, Unstorable
 from raftlog.machine.tracking.undo_log import ABSENT, running
 from raftlog.machine.tracking.value_tree import copy_tree, is_same
-from raftlog.machine.values.object_fields import SCALAR_TYPES
 
 R = TypeVar("R")
 SLOT: Final = "_raftlog_tracked"
@@ -80,9 +79,8 @@ class TrackedState:
         self._is_query = False
         self._shard: ShardNumbers | None = None
         self._commit: Commit | None = None
-        self._scanned = 0
-        self._new_values: list[Any] = []
-        """For savepoints: what the first `_scanned` writes have added, which logs nothing until the commit."""
+        self._new_values: NewValues | None = None
+        """Exists from the first savepoint of a call on."""
         self._start_afresh()
 
     def _start_afresh(self) -> None:
@@ -209,6 +207,8 @@ class TrackedState:
         """Check and adopt what the running command has written. It can still be rolled back. Raises TypeError."""
         if self._commit is not None:
             return self._commit
+        if self._new_values is not None:
+            self._end_savepoints()
         members, before = self._read(machine), self._members
         assert before is not None, "a call begins with an adopted state"
         if self._is_plain(members, before):
@@ -264,39 +264,36 @@ class TrackedState:
             self._raise_versions(self._written, members, commit)
         commit.finish()
         self._members, self._commit = members, None
-        if self._scanned or self._new_values:
-            self._scanned, self._new_values = 0, []
+
+    def _end_savepoints(self) -> None:
+        if self._new_values is not None:
+            self._new_values.release()
+            self._new_values = None
 
     def _roll_back(self, machine: Any) -> None:
+        self._end_savepoints()
         if self.log.writes or self.log.disordered:
             self.log.undo()
         if self._members is not None:
             self._restore_members(machine, self._members)
         if self._commit is not None:
             self._plain_commit = Commit(self.nodes)
-        self._commit, self._scanned, self._new_values = None, 0, []
+        self._commit = None
 
     @contextmanager
     def savepoint(self, machine: Any, context: CallContext) -> Iterator[None]:
         """Undo a block's writes, events and timer changes if the block raises."""
-        call, mark, members = self._call, len(self.log.writes), self._read(machine).copy()
-        # The values that the command has stored so far are not tracked yet, so the block needs an image of them.
-        (scan := Commit(self.nodes)).collect(self.log.writes[self._scanned :], self.plan.helpers)
-        added = (value for _, _, change in scan.changes.values() for value in change.added)
-        self._new_values += (value for value in added if type(value) not in SCALAR_TYPES)
-        self._scanned = mark
-        assigned = _changed_names(members, self._members or {})
-        image = ObjectImage([*self._new_values, *map(members.get, assigned)])
-        discard_effects = context._savepoint()
+        new_values = self._new_values = self._new_values or NewValues(self.nodes, self.plan.helpers)
+        members, discard_effects = self._read(machine).copy(), context._savepoint()
         try:
-            yield
+            with new_values.block([*map(members.get, _changed_names(members, self._members or {}))]):
+                yield
         except BaseException:
-            if self._call is call:  # an abandoned generator may leave its block during a later call
-                self.log.undo(mark)
-                image.restore()
+            if (
+                self._new_values is new_values
+            ):  # an abandoned generator may leave its block during a later call
                 self._restore_members(machine, members)
                 discard_effects()
-                self._scanned = min(self._scanned, mark)
             raise
 
     # -- the instance's own attributes

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftlog import Context, Machine, MachineError, Table, command, encode_call, query
+from raftlog import Context, Machine, Table, command, encode_call, query
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import verify_snapshot
 from raftlog.machine.result import Kind
@@ -15,14 +15,11 @@ from raftlog.machine.tracking.containers import Tracked
 from raftlog.machine.tracking.state import tracked_state
 from raftlog.machine.tracking.value_tree import nodes_in
 from tests.raftlog.machine.tracking.generated import changed, describe, generate_attribute
+from tests.raftlog.machine.tracking.support import Rejected
 from tests.support.logs import Log, sessionless, snapshot
 from tests.support.seeds import few
 
 ENDINGS = ["return"] * 8 + ["error", "fault", "query", "query", "mistype", "share"]
-
-
-class Rejected(MachineError):
-    pass
 
 
 def run_script(state, types, rng, savepoint, depth=0):
