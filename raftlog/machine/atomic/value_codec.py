@@ -11,7 +11,7 @@ from msgspec import inspect as shapes
 from raftlog.machine.saving.attributes import stored_type
 from raftlog.machine.saving.plain_data import is_immutable
 from raftlog.machine.serialization import has_post_init, has_private_fields
-from raftlog.machine.tracking.trackers import _check_zone
+from raftlog.machine.tracking.trackers import check_zone
 from raftlog.machine.values.codec import STATE, codec_of, own_decoder
 from raftlog.machine.values.nodes import (
     ModelType,
@@ -56,7 +56,7 @@ class ValueCodec:
         self._encode_fields = codec_of(tree, STATE).encode
         self.encode = msgspec.msgpack.Encoder().encode if is_plain else self._encode_fields
         self._encode_with_zones = (
-            self.encode if is_plain else codec_of(tree, STATE._replace(check_zone=_check_zone)).encode
+            self.encode if is_plain else codec_of(tree, STATE._replace(check_zone=check_zone)).encode
         )
         decode = own_decode or _with_fallback(
             msgspec.msgpack.Decoder(stored_type(hint)).decode, codec_of(tree, STATE).decode

@@ -51,11 +51,11 @@ class NewValues:
     def block(self, assigned: Sequence[Any]) -> Iterator[None]:
         """Undo the logged writes of a block that raises, and its changes of new values and of `assigned` values."""
         mark = self._scan()
-        image = ObjectImage([*self._exposed, *assigned], skipped=self._armed)
+        image = ObjectImage([*self._exposed, *assigned], self._is_watched)
         if len(image) > self._max_exposed:
             del image
             self._arm(assigned)
-            image = ObjectImage([*self._exposed, *assigned], skipped=self._armed)
+            image = ObjectImage([*self._exposed, *assigned], self._is_watched)
             self._max_exposed = MIN_EXPOSED + 2 * len(image)
         self._blocks.append(images := [image])
         try:
@@ -122,16 +122,19 @@ class NewValues:
         while waiting:
             if (form := form_of(type(value := waiting.pop()))) is None or isinstance(value, Tracked):
                 continue
-            if (key := id(value)) not in found and key not in self._armed and key not in self._nodes.objects:
+            if (key := id(value)) not in found and not self._is_watched(value):
                 if form.is_node:
                     found[key] = value
                 waiting += form.parts(value)
         return found
 
+    def _is_watched(self, value: Any) -> bool:
+        return id(value) in self._armed or id(value) in self._nodes.objects
+
     def _expose(self, node: Any) -> None:
         del self._armed[id(node)]
         self._exposed.append(node)
-        image = ObjectImage([node], skipped=self._armed)
+        image = ObjectImage([node], self._is_watched)
         for images in self._blocks:
             images.append(image)
 

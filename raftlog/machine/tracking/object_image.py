@@ -14,7 +14,7 @@ from collections.abc import (
     MutableSet,
 )
 from functools import cache, partial
-from itertools import chain, compress, repeat
+from itertools import chain, compress, filterfalse, repeat
 from operator import is_
 from typing import Any, NamedTuple
 
@@ -35,8 +35,8 @@ class ObjectImage:
 
     __slots__ = ("_groups",)
 
-    def __init__(self, values: Iterable[Any], skipped: Container[int] = ()) -> None:
-        """Leave out the objects whose ids are in `skipped`, and what only they refer to."""
+    def __init__(self, values: Iterable[Any], is_skipped: Callable[[Any], bool] | None = None) -> None:
+        """Leave out the objects for which `is_skipped` holds, and what only they refer to."""
         self._groups: list[tuple[_Form, list[Any], list[Any]]] = []
         """Objects of one class, with the contents of each."""
         seen, level = set[int](), list(values)
@@ -47,8 +47,10 @@ class ObjectImage:
                 if (form := _form_of(cls)) is None:
                     continue
                 objects = list(compress(level, map(is_, classes, repeat(cls))))
-                if not seen.isdisjoint(ids := list(map(id, objects))) or skipped:
-                    objects = [each for each in objects if id(each) not in seen and id(each) not in skipped]
+                if not seen.isdisjoint(ids := list(map(id, objects))):
+                    objects = [each for each in objects if id(each) not in seen]
+                if is_skipped is not None:
+                    objects = list(filterfalse(is_skipped, objects))
                 seen.update(ids)
                 self._groups.append((form, objects, contents := list(map(form.read, objects))))
                 below += chain.from_iterable(map(form.parts, contents))

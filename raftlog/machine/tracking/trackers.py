@@ -172,14 +172,14 @@ class LeafTracker(Tracker):
                 return value
         converted = self.convert(value, adoption)
         if isinstance(value, datetime | time):
-            _check_zone(value, converted)
+            check_zone(value, converted)
         return value if cls is type(converted) and cls in (int, str, bool) else converted
 
 
 _LIMITS: Final = ("gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern", "tz")
 
 
-def _check_zone(value: datetime | time, converted: Any) -> None:
+def check_zone(value: datetime | time, converted: Any) -> None:
     zone = value.tzinfo
     if zone is None or not isinstance(converted, datetime | time):
         return

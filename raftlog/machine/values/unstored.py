@@ -141,13 +141,19 @@ def _decoded_attribute(copy: object, name: str) -> object:
 
 
 def _differs(item: Any, decoded: Any) -> bool:
-    """Return whether two values certainly differ, by their scalar value, class or length."""
+    """Return whether two values certainly differ, by their scalars, classes or lengths at any depth."""
     if item is decoded or decoded is MISSING:
         return False
     if isinstance(item, _SCALARS) and isinstance(decoded, _SCALARS):
         return item != decoded and item == item
     if isinstance(item, _COLLECTIONS) and isinstance(decoded, _COLLECTIONS):
-        return len(item) != len(decoded)
+        if len(item) != len(decoded):
+            return True
+        if isinstance(item, dict) and isinstance(decoded, dict):
+            return any(map(_differs, item.items(), decoded.items()))
+        if isinstance(item, set | frozenset) or isinstance(decoded, set | frozenset):
+            return any(isinstance(each, _SCALARS) and each == each and each not in decoded for each in item)
+        return any(map(_differs, item, decoded))
     return type(item) is not type(decoded)
 
 

@@ -128,6 +128,7 @@ class Bill:
     def __post_init__(self):
         self.paid, self._payer, self.notes, self.double = False, None, [], 2 * self.count
         self.token, self.ratio = object(), float("nan")
+        self.totals, self.flags = {"paid": [0]}, {"open"}
 
 
 class Bills(Machine):
@@ -150,6 +151,8 @@ class Bills(Machine):
         ("row.paid = True", "paid"),
         ("row.count += 1; row._payer = Line()", "_payer"),
         ("row.notes.append(1)", "notes"),
+        ("row.totals['paid'][0] += 1", "totals"),
+        ("row.flags = {'closed'}", "flags"),
         ("bills.append(Bill()); bills[-1].paid = True", "paid"),
         ("row.count += 1", ""),
         ("row.count += 1; row.double += 2", ""),

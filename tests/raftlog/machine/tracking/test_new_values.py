@@ -106,6 +106,19 @@ def test_a_block_restores_a_value_that_was_stored_long_before(change, arms_at_on
     assert node.state.orders == {1: make(), 2: make()}
 
 
+def test_a_stored_object_within_a_new_value_goes_back_to_the_start_of_the_block(arms_at_once):
+    def step(state, context):
+        state.lists.append([state.lists.pop()[0]])
+        with suppress(Rejected), context.savepoint():
+            state.lists[0][0].lines = [1]
+            state.lists[0].append(Order())
+            raise Rejected
+
+    node = Node(machine_with(lists=(list[list[Order]], lambda: [[Order()]])))
+    node.commit(step)
+    assert node.state.lists == [[Order()]]
+
+
 def test_an_armed_container_reports_all_methods_that_could_change_it():
     for plain, wired in tripwires.WIRED.items():
         reads = {
