@@ -289,6 +289,40 @@ def test_an_unannotated_attribute_is_rejected(define, body, name):
     assert texts_of(define(body)) == {f"Notes.{name} is set but not annotated in the class body"}
 
 
+BLOCKS = [
+    "if key:\n    {}",
+    "if key:\n    pass\nelse:\n    {}",
+    "for _ in key:\n    {}",
+    "for _ in key:\n    pass\nelse:\n    {}",
+    "while key:\n    {}",
+    "while key:\n    pass\nelse:\n    {}",
+    "try:\n    {}\nexcept KeyError:\n    pass",
+    "try:\n    pass\nexcept KeyError:\n    {}",
+    "try:\n    pass\nexcept* KeyError:\n    {}",
+    "try:\n    pass\nexcept KeyError:\n    pass\nelse:\n    {}",
+    "try:\n    pass\nfinally:\n    {}",
+    "with key:\n    {}",
+    "match key:\n    case 'a':\n        pass\n    case _:\n        {}",
+]
+HEADS = [
+    "if {}: pass",
+    "for _ in {}: pass",
+    "while {}: pass",
+    "with {}: pass",
+    "match {}:\n    case _: pass",
+    "match key:\n    case _ if {}: pass",
+    "assert {}",
+    "raise KeyError({})",
+    "[1 for _ in key if {}]",
+    "sorted(key, key=lambda _: {})",
+]
+
+
+@pytest.mark.parametrize("statement", BLOCKS + HEADS)
+def test_a_change_is_found_in_every_part_of_a_statement(define, statement):
+    assert texts_of(define(statement.format("self.heap.pop()"))) == {"Notes.heap belongs to the class"}
+
+
 BASES = ["KeyValue", "Queue", "Lists", "GrowSet", "Sql", "Topics", "SqlMachine"]
 
 
@@ -414,6 +448,12 @@ def test_a_change_of_a_class_object_is_rejected(define, body, name):
 )
 def test_a_global_that_is_changed_and_read_is_rejected(define, body, name):
     assert texts_of(define(body)) == {f"Notes changes and reads the global {name}"}
+
+
+@pytest.mark.parametrize("reader", ["__init__", "reach_feature_level", "session_ended", "helper"])
+def test_a_read_of_a_changed_global_counts_in_any_method(define, reader):
+    members = f"size: int = 0\ndef {reader}(self, *args):\n    self.size = len(LOG)"
+    assert texts_of(define("LOG.append(key)", members)) == {"Notes changes and reads the global LOG"}
 
 
 @pytest.mark.parametrize(

@@ -226,6 +226,28 @@ def test_only_what_remains_is_checked():
     assert node.state.value == [Order(lines=["one"]), Order()]
 
 
+@pytest.mark.parametrize(
+    "hint, make, put",
+    [
+        (list[int], list, lambda holder, item: holder.append(item)),
+        (deque[int], deque, lambda holder, item: holder.appendleft(item)),
+        (dict[str, int], dict, lambda holder, item: holder.update(a=item)),
+        (Address, lambda: {"city": "a"}, lambda holder, item: holder.update(floor=item)),
+        (Order, Order, lambda holder, item: setattr(holder, "count", item)),
+        (list[Order], list, lambda holder, item: holder.append(item)),
+    ],
+    ids=["list", "deque", "dict", "typed dict", "object", "list of objects"],
+)
+def test_an_object_that_passes_through_a_discarded_value_stays_in_one_place(hint, make, put):
+    def detour(shop):
+        put(shop.value, shop.order)
+        shop.value = make()
+
+    node = Node(machine_with(value=(hint, make), order=(Order, Order)))
+    node.commit(detour)
+    node.fails(lambda shop: setattr(shop.order, "count", "1"), "Shop.order.count cannot hold '1'")
+
+
 def orders():
     return Node(machine_with(open=(dict[int, Order], lambda: {1: Order()}), done=(list[Order], list)))
 
@@ -360,6 +382,60 @@ def test_a_list_that_moves_under_a_hook_is_checked_by_that_hook():
     node.commit(lambda shop: shop.spare.append(-5))
     node.fails(lambda shop: shop.basket.prices.append(1), "total is 2")
     node.commit(lambda shop: (shop.basket.prices.append(1), setattr(shop.basket, "total", 3)))
+
+
+@pytest.mark.parametrize(
+    "hint, make, spoil",
+    [
+        (list[int], lambda: [1], lambda item: item.append(-1)),
+        (set[int], lambda: {1}, lambda item: item.add(-1)),
+        (dict[str, int], dict, lambda item: item.update(a=-1)),
+        (Order, Order, lambda item: setattr(item, "count", -1)),
+        (Order, Order, lambda item: item.lines.append("-1")),
+        (list[Order], lambda: [Order()], lambda item: setattr(item[0], "count", -1)),
+        (User, lambda: User(name="a"), lambda item: setattr(item, "name", "-1")),
+        (Sorted, lambda: Sorted([]), lambda item: item.items.append(-1)),
+    ],
+    ids=["list", "set", "dict", "object", "list in object", "object in list", "model", "object with hook"],
+)
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_hook_checks_the_value_that_moves_in_and_not_the_value_that_moves_out(hint, make, spoil, restarts):
+    def reject_minus(self):
+        if "-1" in repr(self.item):
+            raise ValueError("a minus")
+
+    def swap(shop):
+        shop.checked.item, shop.spare = shop.spare, shop.checked.item
+
+    checked = dataclasses.make_dataclass(
+        "Checked", [("item", hint)], namespace={"__post_init__": reject_minus}
+    )
+    node = Node(machine_with(checked=(checked, lambda: checked(make())), spare=(hint, make)))
+    if restarts:
+        node.restart()
+    node.commit(swap)
+    node.fails(lambda shop: spoil(shop.checked.item), "a minus")
+    node.commit(lambda shop: spoil(shop.spare))
+    node.fails(swap, "a minus")
+
+
+@dataclass
+class Trolley:
+    baskets: list[Basket]
+    notes: list[str]
+
+    def __post_init__(self):
+        if any(basket.total < 0 for basket in self.baskets):
+            raise ValueError("a negative total")
+
+
+@pytest.mark.parametrize("order", [1, -1], ids=["outer first", "inner first"])
+def test_inner_hooks_run_before_outer_hooks_as_in_a_restore(order):
+    steps = [lambda item: item.notes.append("a"), lambda item: setattr(item.baskets[0], "total", -1)]
+    node = holding(Trolley, lambda: Trolley([Basket([1])], []))
+    node.fails(
+        lambda shop: [step(shop.value) for step in steps[::order]], r"Shop.value.baskets\[0\].total is -1"
+    )
 
 
 # -- shards

@@ -17,6 +17,10 @@ CONTAINERS = [
     (dict[int, int], defaultdict(int, {2: 1})),
     *[(list[int], each) for each in ([2, 1], deque([2, 1], 2), SortedList([2, 1]))],
     (set[int], OrderedSet([2, 1])),
+    # An undo must not confuse the stored 1.0 with the 1 that a call passes.
+    *[(dict[float, int], cls({2.0: 1, 1.0: 2})) for cls in (dict, Counter, OrderedDict, SortedDict)],
+    *[(list[float], each) for each in ([2.0, 1.0], deque([2.0, 1.0]), SortedList([2.0, 1.0]))],
+    (set[float], OrderedSet([2.0, 1.0])),
 ]
 EXPRESSIONS = [
     "repr(x)", "x.copy()", "copy.copy(x)", "copy.deepcopy(x)", "pickle.loads(pickle.dumps(x))", "x | x", "x + x",
@@ -25,6 +29,8 @@ EXPRESSIONS = [
     "x.__imul__(2)", "x.__ior__([(1, 1)])", "x.clear() or x.pop()", "x.clear() or x.popitem()", "x.popitem()",
     "x.clear() or x.popleft()", "x.move_to_end(7)", "x.__setitem__(slice(None, None, 2), [5])", "x.setdefault(2)",
     "x.update(other=1, self=2)", "x.sort(reverse=True)", "x.rotate(7)", "x.most_common()", "x.fromkeys([1])",
+    "x.add(1)", "x.append(1)", "x.update([1, 2, 1])", "x.update({1: 5})", "x.remove(1)", "x.discard(1)", "x.pop(1)",
+    "x.move_to_end(2)", "x.move_to_end(1, last=False)", "x.__setitem__(slice(2, 1), [5])",
 ]  # fmt: skip
 
 
@@ -43,7 +49,11 @@ def outcome(expression, container):
     return repr(result), repr(container)
 
 
-@pytest.mark.parametrize("hint, plain", CONTAINERS, ids=[type(plain).__name__ for _, plain in CONTAINERS])
+@pytest.mark.parametrize(
+    "hint, plain",
+    CONTAINERS,
+    ids=[f"{type(plain).__name__}-{hint.__args__[0].__name__}" for hint, plain in CONTAINERS],
+)
 def test_a_tracked_container_acts_as_the_plain_container_and_is_restored_afterwards(hint, plain):
     node = Node(machine_with(value=(hint, lambda: copy.copy(plain))))
     assert isinstance(node.state.value, Tracked)

@@ -31,7 +31,9 @@ from raftlog.core.versions import COMMANDS_ARE_ATOMIC, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.class_check import check_class
 from raftlog.machine.applying.faults import CallInterrupted
+from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.result import Kind
+from raftlog.machine.state_machine import SESSIONS
 from raftlog.machine.tracking.state import tracked_state
 from statemachines.kv import HistoryLimits, KeyValue, Put
 from statemachines.lists import Append, Lists
@@ -40,7 +42,7 @@ from statemachines.queue import Queue
 from statemachines.sets import GrowSet
 from tests.raftlog.machine.tracking.generated import describe
 from tests.raftlog.machine.tracking.support import Node, Rejected, machine_with, then_reject
-from tests.support.logs import Replica, sessionless, snapshot
+from tests.support.logs import Replica, numbered, open_session, sessionless, snapshot
 from tests.support.seeds import few
 
 OLD = COMMANDS_ARE_ATOMIC - 1
@@ -89,6 +91,44 @@ def test_a_command_that_raises_leaves_no_event_and_no_timer(base, error):
     node = Node(machine_with(base))
     assert node.run(step) is not Kind.OK
     assert (list(node.applier.emitted), list(node.applier.timer_changes)) == ([], [])
+
+
+def fire_timer(replica):
+    replica.call(type(replica.state).fail_later)
+    replica.pass_time(2_000_000)
+
+
+def end_session(replica):
+    session = open_session(replica.log, replica.applier)
+    close = numbered(session, 1, Sessions.close.call.encode(session), machine=SESSIONS)
+    replica.applier.apply(replica.log.entry(close))
+
+
+@pytest.mark.parametrize("base", [Emitting, SavesItself])
+@pytest.mark.parametrize("level", [OLD, COMMANDS_ARE_ATOMIC])
+@pytest.mark.parametrize(
+    "trigger",
+    [lambda replica: replica.call(type(replica.state).fail), fire_timer, end_session],
+    ids=["command", "timer", "hook"],
+)
+def test_a_fault_keeps_its_events_and_timers_only_in_an_old_log(base, level, trigger):
+    class Failing(base):
+        @command
+        def fail(self, context: Context) -> None:
+            context.emit(Sold("tea"))
+            context.call_after(timedelta(hours=1), Failing.fail, name="again")
+            raise KeyError
+
+        @command
+        def fail_later(self, context: Context) -> None:
+            context.call_after(timedelta(seconds=1), Failing.fail)
+
+        def session_ended(self, session, context):
+            self.fail(context)
+
+    trigger(replica := Replica(Failing, level=level))
+    has_timer = replica.applier.timers.due_of("again") is not None
+    assert (bool(replica.applier.emitted), has_timer) == (level == OLD, level == OLD)
 
 
 def test_a_failure_in_a_batch_undoes_only_its_own_command():

@@ -57,7 +57,7 @@ def spoil(state, types, rng, ending):
     return True
 
 
-def generate_class(rng):
+def generate_class(rng, table_chance=0.2):
     kinds = [generate_attribute(rng) for _ in range(2)]
     types = {f"value{number}{twin}": kind for number, kind in enumerate(kinds) for twin in "xy"}
 
@@ -78,9 +78,13 @@ def generate_class(rng):
         run_script(self, types, random.Random(seed), None, depth=2)
         return describe([getattr(self, name) for name in types])
 
+    @query
+    def read(self, name: str) -> str:
+        return describe(getattr(self, name))
+
     hints = {name: kind.hint for name, kind in types.items()}
-    hints |= {"rows": Table[int, int]} if rng.random() < 0.2 else {}
-    members = {"__annotations__": hints, "__init__": initialize, "change": change, "look": look}
+    hints |= {"rows": Table[int, int]} if rng.random() < table_chance else {}
+    members = {"__annotations__": hints, "__init__": initialize, "change": change, "look": look, "read": read}
     return type("Generated", (Machine,), members), types, initialize
 
 
@@ -96,6 +100,24 @@ def assert_tracks_exactly_its_nodes(machine, types):
     assert stored.objects.keys() == {id(node) for node in nodes if not isinstance(node, Tracked)}
     assert stored._guards.keys() <= stored.objects.keys()
     assert not stored.log.writes
+
+
+@pytest.mark.parametrize("seed", few(range(300), 8, sample=40))
+def test_a_watched_query_is_outdated_by_every_change_of_its_attribute(seed):
+    rng = random.Random(seed)
+    cls, types, _ = generate_class(rng, table_chance=1)
+    log, applier = Log(), Applier(cls)
+    tracker = applier.track_reads()
+
+    def watch(name):
+        return tracker.run(name, lambda: applier.query(encode_call(cls.read, name)))
+
+    for _ in range(20):
+        before = {name: watch(name) for name in types}
+        assert not tracker.pop_outdated()
+        applier.apply(log.entry(sessionless(encode_call(cls.change, rng.randrange(1 << 30), "return"))))
+        outdated = tracker.pop_outdated()
+        assert {name for name in types if watch(name) != before[name]} <= set(outdated)
 
 
 @pytest.mark.parametrize("seed", few(range(1500), 12, sample=80))
