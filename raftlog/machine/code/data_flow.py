@@ -414,6 +414,7 @@ class _Function:
             self._block(branch)
             if not (branch and isinstance(branch[-1], ast.Return | ast.Raise)):
                 outcomes.append(self._variables)
+        outcomes = outcomes or [before]  # a `finally` block follows even then
         self._variables = {name: self._common([each.get(name) for each in outcomes]) for name in before}
 
     def _common(self, places: Sequence[Place | None]) -> Place | None:

@@ -232,12 +232,38 @@ class TrackedSortedDict(_SpecialMapping, sortedcontainers.SortedDict):  # type: 
         key = self.peekitem(index)[0]
         return key, self.pop(key)
 
+    def keys(self) -> Any:
+        return _SortedKeys(self)
+
+    def items(self) -> Any:
+        return _SortedItems(self)
+
+    def values(self) -> Any:
+        return _SortedValues(self)
+
     def _settings(self) -> tuple[Any, ...]:
         return () if self.key is None else (self.key,)
 
     def _update(self, *args: Any) -> None:
         """Replace the base's private alias of `update`."""
         self.update(*args)
+
+
+def _logging_view(base: Any) -> Any:
+    """Return a view of a `SortedDict` that deletes through the dict's own method."""
+
+    def delete(view: Any, at: Any) -> None:
+        keys = view._mapping._list[at]
+        for key in keys if type(at) is slice else [keys]:
+            del view._mapping[key]
+
+    return type(base.__name__, (base,), {"__slots__": (), "__delitem__": delete})
+
+
+_SortedKeys, _SortedItems, _SortedValues = map(
+    _logging_view,
+    (sortedcontainers.SortedKeysView, sortedcontainers.SortedItemsView, sortedcontainers.SortedValuesView),
+)
 
 
 # -- lists
@@ -554,7 +580,10 @@ class TrackedSortedList(Tracked, sortedcontainers.SortedList[Any]):
     _update, _clear = update, clear
 
     def _delete(self: Any, pos: int, idx: int) -> None:
-        self.note_removal([self._lists[pos][idx]])
+        value = self._lists[pos][idx]
+        # Equal items may differ, as 1 and 1.0 do. So an undo must know how many of them follow.
+        later = self.bisect_right(value) - self._loc(pos, idx) - 1 if self._tracker.is_exclusive else 0
+        self._log.writes.append((_undo_one_removal, self, value, len(self), later))
         _SortedList._delete(self, pos, idx)
 
     def note_removal(self, values: list[Any]) -> None:
@@ -576,6 +605,13 @@ def _undo_addition(node: Any, value: Any, length: int) -> None:
     if len(node) > length:
         twin = _unlogged(node)
         del twin[twin.bisect_right(value) - 1]
+
+
+def _undo_one_removal(node: Any, value: Any, length: int, later: int) -> None:
+    if len(node) < length:
+        twin = _unlogged(node)
+        following = [twin.pop(twin.bisect_right(value) - 1) for _ in range(later)]
+        twin.update([value, *reversed(following)])
 
 
 def _undo_removals(node: Any, values: list[Any]) -> None:

@@ -105,11 +105,12 @@ class NewValues:
         counts = dict(zip(found, map(sys.getrefcount, found.values()), strict=True))
         del found[0]
         for key, node in found.items():
-            if type(node) in WIRED:
+            cls: Any = type(node)
+            if cls in WIRED:
                 # Only its place in the state may refer to a container. Any other reference might be a bound method.
                 can_arm = counts[key] - counts[0] - self._logged[key] <= 1
-            elif can_arm := bool(getattr(form_of(type(node)), "names", ())):
-                log_writes(type(node))
+            elif can_arm := bool(getattr(form_of(cls), "names", ())):
+                log_writes(cls)
             if can_arm:
                 self._armed[key] = node
                 arm(node, self._expose)

@@ -6,7 +6,6 @@ changes through those variables would be lost.
 
 from collections.abc import (
     Callable,
-    Container,
     Iterable,
     Iterator,
     MutableMapping,

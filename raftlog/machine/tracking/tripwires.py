@@ -10,7 +10,7 @@ from typing import Any, Final
 _armed: Final[dict[int, Callable[[Any], None]]] = {}
 """The function to call for each value, by id. Whoever arms a value must keep it alive until it is disarmed."""
 
-_WRITES: Final = {
+_WRITES: Final[dict[type, str]] = {
     list: "append extend insert pop remove clear sort reverse __setitem__ __delitem__ __iadd__ __imul__",
     dict: "pop popitem setdefault clear update __setitem__ __delitem__ __ior__",
     set: "add discard remove pop clear update difference_update intersection_update symmetric_difference_update "
@@ -29,7 +29,8 @@ def arm(value: Any, on_write: Callable[[Any], None]) -> None:
 
 def disarm(value: Any) -> Callable[[Any], None] | None:
     """Make a value plain again, and return its `on_write` if it was armed."""
-    if WIRED.get(plain := type(value).__base__) is type(value):
+    plain: Any = type(value).__base__
+    if WIRED.get(plain) is type(value):
         from raftlog.util.redirect import set_class
 
         set_class(value, plain)

@@ -77,9 +77,9 @@ def is_frozen(cls: Any) -> bool:
     return bool(getattr(cls.__setattr__, "__name__", "") == "_frozen_setattrs")
 
 
-def is_same(members: dict[str, Any], before: dict[str, Any]) -> bool:
+def is_same(members: Mapping[str, Any], before: Mapping[str, Any]) -> bool:
     """Return whether the members of an object are the very values of an earlier copy."""
-    return members.keys() == before.keys() and all(map(is_, members.values(), before.values()))
+    return [*members] == [*before] and all(map(is_, members.values(), before.values()))
 
 
 def nodes_in(value: Any) -> Iterator[Any]:

@@ -301,6 +301,7 @@ BLOCKS = [
     "try:\n    pass\nexcept* KeyError:\n    {}",
     "try:\n    pass\nexcept KeyError:\n    pass\nelse:\n    {}",
     "try:\n    pass\nfinally:\n    {}",
+    "try:\n    return\nfinally:\n    {}",
     "with key:\n    {}",
     "match key:\n    case 'a':\n        pass\n    case _:\n        {}",
 ]

@@ -209,6 +209,17 @@ def test_the_state_holds_at_once_what_a_restart_gives(hint, make, given, stored)
     assert describe(node.state.value) == describe(stored)
 
 
+def test_attributes_that_change_places_or_names_are_rolled_back():
+    def swap(shop):
+        del shop.a
+        shop.a, shop.b = 2, 1
+
+    node = Node(machine_with(a=(int, lambda: 1), b=(int, lambda: 2)))
+    node.run(then_reject(swap))
+    node.fails(lambda shop: vars(shop).update(c=vars(shop).pop("b")), "Shop.c is set")
+    assert vars(node.state) == {"a": 1, "b": 2}
+
+
 def test_a_converted_key_keeps_its_place():
     node = holding(dict[str, int], lambda: {"first": 0})
     node.commit(lambda shop: shop.value.update({Size.SMALL: 1, "last": 2}))

@@ -4,6 +4,7 @@ import copy
 import dataclasses
 import pickle  # noqa: TID251 - users may
 from collections import Counter, OrderedDict, defaultdict, deque
+from contextlib import suppress
 
 import pytest
 from sortedcontainers import SortedDict, SortedList
@@ -20,6 +21,7 @@ CONTAINERS = [
     # An undo must not confuse the stored 1.0 with the 1 that a call passes.
     *[(dict[float, int], cls({2.0: 1, 1.0: 2})) for cls in (dict, Counter, OrderedDict, SortedDict)],
     *[(list[float], each) for each in ([2.0, 1.0], deque([2.0, 1.0]), SortedList([2.0, 1.0]))],
+    (list[float], SortedList([0, 1, 1.0, 1, 1, 2])),
     (set[float], OrderedSet([2.0, 1.0])),
 ]
 EXPRESSIONS = [
@@ -31,6 +33,7 @@ EXPRESSIONS = [
     "x.update(other=1, self=2)", "x.sort(reverse=True)", "x.rotate(7)", "x.most_common()", "x.fromkeys([1])",
     "x.add(1)", "x.append(1)", "x.update([1, 2, 1])", "x.update({1: 5})", "x.remove(1)", "x.discard(1)", "x.pop(1)",
     "x.move_to_end(2)", "x.move_to_end(1, last=False)", "x.__setitem__(slice(2, 1), [5])",
+    "x.keys().__delitem__(slice(1))", "x.items().__delitem__(-1)", "x.values().__delitem__(7)", "x.pop(2)",
 ]  # fmt: skip
 
 
@@ -52,7 +55,7 @@ def outcome(expression, container):
 @pytest.mark.parametrize(
     "hint, plain",
     CONTAINERS,
-    ids=[f"{type(plain).__name__}-{hint.__args__[0].__name__}" for hint, plain in CONTAINERS],
+    ids=[repr(plain) for _, plain in CONTAINERS],
 )
 def test_a_tracked_container_acts_as_the_plain_container_and_is_restored_afterwards(hint, plain):
     node = Node(machine_with(value=(hint, lambda: copy.copy(plain))))
@@ -61,3 +64,26 @@ def test_a_tracked_container_acts_as_the_plain_container_and_is_restored_afterwa
         got = node.look(lambda shop: outcome(expression, shop.value))  # noqa: B023
         assert got == repr(outcome(expression, copy.copy(plain))), expression
         assert repr(node.state.value) == repr(plain), expression
+
+
+@pytest.mark.parametrize("hint, plain", CONTAINERS[:9], ids=[repr(plain) for _, plain in CONTAINERS[:9]])
+def test_no_method_of_a_container_escapes_the_undo_log(hint, plain):
+    def call_all(shop):
+        for arguments in (
+            (),
+            (1,),
+            (1, 3),
+            ([1, 3],),
+            ({1: 3, 4: 5},),
+            ({1, 3},),
+            (Counter({1: 3}),),
+            (slice(1),),
+        ):
+            with suppress(Exception):
+                getattr(shop.value, name)(*arguments)
+
+    node = Node(machine_with(value=(hint, lambda: copy.copy(plain))))
+    for name in dir(plain):
+        if (name.startswith("__") or not name.startswith("_")) and name != "__init__":
+            node.look(call_all)
+            assert repr(node.state.value) == repr(plain), name
