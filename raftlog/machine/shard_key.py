@@ -131,7 +131,7 @@ class ShardNumbers(msgspec.Struct, frozen=True):
         """Raise TypeError if a key of the attribute at `place`, such as `Points.balances`, belongs to another shard."""
         if self.is_foreign(key):
             raise TypeError(
-                f"{place} is marked ByKey, and its key {key!r:.100} belongs to shard "
+                f"{place} is divided by key, and its key {key!r:.100} belongs to shard "
                 f"{shard_of_entry(key, self.shards)}, but the command runs in shard {self.shard} of {self.shards}, "
                 "where calls with that key would not find the entry: give the keys the same {tag}, or make a call for "
                 "each key (`raftlog docs splitting`)"

@@ -4,6 +4,7 @@ Most users subclass `Machine` (`typed_machine`), which implements this interface
 the end keep classes working that define the members of `protocols` under their names from earlier releases.
 """
 
+import copy
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
@@ -266,7 +267,7 @@ class Context:
             context.emit(Sold(item, price), key=item)
         """
         if self._outlet is None:
-            self.emitted.append(event)
+            self.emitted.append(copy.deepcopy(event))  # a node encodes the event at once
         else:
             self._outlet.add_event(
                 event,

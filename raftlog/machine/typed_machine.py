@@ -124,7 +124,8 @@ class Machine(StateMachine):
       `list.append(items, item)`. `check_machine` reports such a write.
     - A command whose result is too large to send has not raised, so its changes remain.
     - Constants are annotated with `ClassVar`, or with `Final` and a value.
-    - A `datetime` keeps its `ZoneInfo`.
+    - A stored `datetime` keeps its `ZoneInfo`. An argument or a result travels in UTC.
+    - A method that a command calls is part of that command. To undo only that part, use `Context.savepoint`.
     - Each command finds the caches of `cached_property`, `cache` and `lru_cache` empty, on the class and on the
       values in its state; queries share them until the next command. A class with its own `capture` manages its
       caches.
@@ -149,6 +150,7 @@ class Machine(StateMachine):
     - lets two attributes share a mutable object in `__init__`;
     - stores a `bytearray`, or a container class other than `dict`, `defaultdict`, `Counter`, `OrderedDict`,
       `SortedDict`, `list`, `deque`, `set`, and a `SortedList` of immutable items;
+    - has objects that can change as the keys of a dict, or as the members of a set;
     - says `atomic=False`. The option `atomic=True` has no effect.
 
     Rules for inheritance:

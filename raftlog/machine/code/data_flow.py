@@ -12,7 +12,9 @@ only what it is sure of. It does not see:
 
 import ast
 import builtins
+import copy
 import linecache
+import re
 import sys
 import threading
 from collections import defaultdict, deque
@@ -91,6 +93,8 @@ class Place:
     """Whether the path begins with `self`, where an attribute of the instance would hide that of the class."""
     is_item: bool = False
     """Whether the path leads through some item of a container."""
+    is_copy: bool = False
+    """Whether the object is a shallow copy of the dict in the place. `value` then has the items that both share."""
 
     def overlaps(self, other: "Place") -> bool:
         """Return whether one of the places is the other, or a part of the other."""
@@ -236,6 +240,10 @@ class DataFlow:
             return None
         value = container.value
         items: Iterable[object] = ()
+        if container.is_copy:
+            if not (isinstance(key, ast.Constant) and key.value in value):
+                return None
+            return replace(container, is_item=True, is_copy=False, value=value[key.value])
         if _is(value, dict):
             is_present = isinstance(key, ast.Constant) and dict.__contains__(value, key.value)
             items = [dict.get(value, key.value)] if is_present else dict.values(value)  # type: ignore[union-attr]
@@ -273,6 +281,8 @@ class _Function:
         self._function = function
         self._variables: dict[str, Place | None] = dict.fromkeys(_local_names(function.__code__))
         """The place that each local variable certainly denotes at the current statement."""
+        self._stored: dict[str, Place] = {}
+        """The objects of modules and classes that the latest statements have assigned, by the text of the target."""
         self._globals: set[str] = set()
         self._returned: list[Place | None] = []
         self._changed: dict[ast.expr, Place] = {}
@@ -355,7 +365,7 @@ class _Function:
                     self._change(place, target)
                 else:
                     self._flow.read(place)
-                    self._variables[name] = None
+                    self._assign(target, None)
             case ast.AugAssign(target=target, value=value):
                 self._use(value)
                 self._assign(target, None)
@@ -409,11 +419,14 @@ class _Function:
     def _branches(self, *branches: Sequence[ast.stmt]) -> None:
         """Analyze alternatives, and keep the aliases on which all that reach the next statement agree."""
         before, outcomes = self._variables, []
+        stored = kept = self._stored
         for branch in branches:
-            self._variables = dict(before)
+            self._variables, self._stored = dict(before), dict(stored)
             self._block(branch)
+            kept = {text: place for text, place in kept.items() if self._stored.get(text) is place}
             if not (branch and isinstance(branch[-1], ast.Return | ast.Raise)):
                 outcomes.append(self._variables)
+        self._stored = kept
         outcomes = outcomes or [before]  # a `finally` block follows even then
         self._variables = {name: self._common([each.get(name) for each in outcomes]) for name in before}
 
@@ -473,6 +486,13 @@ class _Function:
         self._assign(target, self._flow.item(container))
 
     def _assign(self, target: ast.expr, value: Place | None) -> None:
+        if self._stored:
+            text = ast.unparse(target)
+            self._stored = {
+                each: place
+                for each, place in self._stored.items()
+                if not re.search(rf"\b{re.escape(text)}", each)
+            }
         if isinstance(target, ast.Name) and target.id not in self._globals:
             self._variables[target.id] = value
             return
@@ -485,7 +505,7 @@ class _Function:
                 self._set_attribute(self._place(holder), self._mangled(name), target)
             case ast.Subscript(value=container, slice=key):
                 self._use(key)
-                self._change(self._place(container), target)
+                self._change(self._place(container), target, key=key)
             case ast.Tuple(elts=targets) | ast.List(elts=targets):
                 for each in targets:
                     self._assign(each, None)
@@ -493,6 +513,13 @@ class _Function:
                 self._assign(inner, None)
             case _:
                 pass
+        if (
+            value is not None
+            and value.path
+            and value.owner is not Owner.INSTANCE
+            and not value.is_via_instance
+        ):
+            self._stored[ast.unparse(target)] = value
 
     def _set_attribute(self, holder: Place | None, name: str, node: ast.expr) -> None:
         flow = self._flow
@@ -517,8 +544,17 @@ class _Function:
             return self._flow.is_users(value.__module__)
         return _is(value, SimpleNamespace) or self._flow.is_users(type(value).__module__)
 
-    def _change(self, place: Place | None, node: ast.expr, *, sets_attribute: bool = False) -> None:
-        if place is not None and place.path:
+    def _change(
+        self,
+        place: Place | None,
+        node: ast.expr,
+        *,
+        sets_attribute: bool = False,
+        key: ast.expr | None = None,
+    ) -> None:
+        if place is not None and place.is_copy:
+            _forget_items(place, [key])
+        elif place is not None and place.path:
             self._changed[node] = place
             self._flow.changes.append(
                 Change(place, self._function.__code__.co_filename, node.lineno, sets_attribute)
@@ -545,6 +581,12 @@ class _Function:
     def _place(self, node: ast.expr) -> Place | None:
         """Analyze an expression, and return the place that it denotes. Only a use of that place counts as a read."""
         match node:
+            case ast.Attribute() | ast.Subscript() if self._stored and ast.unparse(node) in self._stored:
+                return self._stored[ast.unparse(node)]
+            case ast.Dict(keys=[None, *keys], values=[first, *values]):
+                for each in (*keys, *values):
+                    self._use(each)
+                return self._copy_of(self._place(first), keys)
             case ast.Name(id=name) if name in self._variables and name not in self._globals:
                 return self._variables[name]
             case ast.Name(id=name) if name in self._function.__globals__ or name in self._globals:
@@ -581,6 +623,14 @@ class _Function:
             case _:
                 self._use_children(node)
         return None
+
+    def _copy_of(self, place: Place | None, replaced: Sequence[ast.expr | None]) -> Place | None:
+        """Return the place of a shallow copy in which some keys get new values, if the original is a known dict."""
+        self._flow.read(place)
+        if place is None or not place.path or type(place.value) is not dict or place.owner is Owner.INSTANCE:
+            return None
+        _forget_items(copied := replace(place, value=dict(place.value), is_copy=True), replaced)
+        return copied
 
     def _member(self, holder: Place | None, name: str) -> Place | None:
         """Return the place that `holder.name` denotes."""
@@ -623,6 +673,7 @@ class _Function:
                 if flow.users_functions(initializer := getattr_static(callee, name, None)):
                     flow.call(initializer, [None], {})
         elif flow.users_functions(callee):
+            self._stored = {}
             for place in (*arguments, *keywords.values()):
                 if place is not None and _is(place.value, FunctionType):
                     self._pass_on(place)
@@ -640,6 +691,13 @@ class _Function:
                 return self._member(first, name)
             case _:
                 pass
+
+        # Shallow copies
+        if (callee is dict or callee is copy.copy or callee is dict.copy) and len([*bound, *arguments]) == 1:
+            for place in keywords.values():
+                self._pass_on(place)
+            replaced = [ast.Constant(each.arg) if each.arg else None for each in node.keywords]
+            return self._copy_of([*bound, *arguments][0], replaced)
 
         # Functions and methods of containers
         changed = result = None
@@ -713,6 +771,15 @@ class _Function:
 def _is(value: object, kinds: type | tuple[type, ...]) -> bool:
     """Like `isinstance`, which would make a lazy proxy load its target."""
     return issubclass(type(value), kinds)
+
+
+def _forget_items(copied: Place, keys: Iterable[ast.expr | None]) -> None:
+    """Note that a shallow copy has new values under some keys. A key that is no constant may be any key."""
+    for key in keys:
+        if isinstance(key, ast.Constant):
+            copied.value.pop(key.value, None)
+        else:
+            copied.value.clear()
 
 
 def _is_instance(place: Place) -> bool:

@@ -385,6 +385,8 @@ def saved_type(hint: Any) -> Any:
     origin, arguments = get_origin(hint), get_args(hint)
     if origin is collections.Counter:
         return _STAND_INS[origin][(*arguments, int)]
+    if origin is collections.defaultdict and arguments:  # its factory may make special containers too
+        arguments = arguments[0], saved_type(arguments[1])
     return _STAND_INS[origin][arguments] if origin in _STAND_INS else hint
 
 
@@ -425,11 +427,21 @@ def _accept_numbers(hint: Any) -> Any:
 
 def as_plain_container(value: object) -> object:
     """Convert a special container to the dict or list that a snapshot stores, keeping its order."""
+    if isinstance(value, collections.defaultdict) and _is_special(next(iter(value.values()), None)):
+        return {key: as_plain_container(item) for key, item in value.items()}
     if type(value) in plain_data.COPIED:
         return value
     if isinstance(value, collections.abc.Mapping):
         return dict(value)
     return list(value) if isinstance(value, MutableSequence) and not isinstance(value, bytearray) else value
+
+
+def _is_special(value: object) -> bool:
+    return isinstance(value, MutableMapping | MutableSequence) and plain_class(value) not in (
+        dict,
+        list,
+        bytearray,
+    )
 
 
 def fill_container(first: Any, value: Any, *, is_shared: bool = False) -> Any:
@@ -565,7 +577,7 @@ class RoundTripComparison:
         if issubclass(kind, Sequence) and kind is not bytearray:
             return self.difference(_concatenate(originals), _concatenate(copies), f"{place}[...]")
         for name in (*field_names(kind), *_HIDDEN_IN_MODELS * is_model(kind)):
-            get = attrgetter(name)
+            get = _private_by_name if name == "__pydantic_private__" else attrgetter(name)
             if mismatch := self.difference(
                 list(map(get, originals)), list(map(get, copies)), f"{place}.{name}"
             ):
@@ -585,6 +597,11 @@ class RoundTripComparison:
                     )
         self._seen.update((original_id, (restored_id, place)) for original_id, restored_id in pairs.items())
         return None
+
+
+def _private_by_name(model: Any) -> tuple[Any, ...]:
+    """Return the private attributes of a model, whose order differs between processes."""
+    return tuple(sorted((model.__pydantic_private__ or {}).items()))
 
 
 def _types_of(values: Sequence[Any]) -> list[type]:

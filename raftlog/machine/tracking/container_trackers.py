@@ -1,7 +1,7 @@
 """The trackers of dicts, lists and sets, which also check the writes that a command has made to such a container."""
 
 from collections import Counter, OrderedDict, defaultdict, deque
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain, compress, islice, repeat
 from typing import Any, Final
 
@@ -190,6 +190,8 @@ class DictTracker(ContainerTracker):
         return self.item
 
     def _adopt_content(self, value: Any, adoption: Adoption) -> Iterable[Any]:
+        if isinstance(value, defaultdict) and not adoption.takes_restorable:
+            self._check_factory(value.default_factory)
         if isinstance(item := self.item, UncheckedTracker) and item.adopters.keys().isdisjoint(
             map(type, value.values())
         ):
@@ -198,6 +200,13 @@ class DictTracker(ContainerTracker):
             self._key.adopt_key(key, adoption): self._adopt_item(key, each, adoption)
             for key, each in value.items()
         }
+
+    def _check_factory(self, factory: Callable[[], Any] | None) -> None:
+        own = getattr(self._prototype, "default_factory", None)
+        if None not in (own, factory) and own is not factory and (default := own()) != factory():  # type: ignore[misc]
+            raise Unstorable(
+                f"would come back with the default {default!r:.100}, as __init__ has created it: keep that factory"
+            )
 
     def _adopt_item(self, key: Any, value: Any, adoption: Adoption) -> Any:
         tracker = self.item_for(key)

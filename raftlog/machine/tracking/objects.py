@@ -7,11 +7,12 @@ object's `__dict__` in a call counts as a write to all its fields. Only `object.
 import sys
 import weakref
 from collections.abc import Callable
-from functools import cache, partial
+from functools import cache, partial, wraps
 from typing import Any, Final
 
 from raftlog.machine.tracking.tripwires import trip
 from raftlog.machine.tracking.undo_log import ABSENT, running
+from raftlog.machine.values.models import is_model
 from raftlog.machine.values.object_fields import set_field
 
 _READERS: Final = sys.stdlib_module_names | {"raftlog", "pydantic"}
@@ -35,6 +36,8 @@ def log_writes(cls: type) -> None:
 
     _intercept(cls, _before_stored_write)
     redirect_members(cls, _logging_members)
+    if is_model(cls):
+        _log_initialization(cls)
 
 
 @cache
@@ -80,6 +83,18 @@ def _intercept(cls: Any, before: Callable[[object, str, bool], None]) -> None:
 
     __setattr__.before = before  # type: ignore[attr-defined]
     cls.__setattr__, cls.__delattr__ = __setattr__, __delattr__
+
+
+def _log_initialization(cls: Any) -> None:
+    """Log a reset of a model by `__init__`, in which pydantic writes past `__setattr__`."""
+    own = vars(cls).get("__init__")
+
+    @wraps(cls.__init__)
+    def __init__(self: Any, /, *args: Any, **kwargs: Any) -> None:  # noqa: N807
+        _before_stored_write(self, "__init__", False)
+        (super(cls, self).__init__ if own is None else partial(own, self))(*args, **kwargs)
+
+    cls.__init__ = __init__
 
 
 def _before_stored_write(target: object, name: str, is_deletion: bool) -> None:

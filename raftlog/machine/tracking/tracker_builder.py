@@ -5,6 +5,7 @@ from collections.abc import (
     Callable,
     Hashable,
     Iterable,
+    Iterator,
     MutableMapping,
     MutableSequence,
     MutableSet,
@@ -35,6 +36,7 @@ from raftlog.machine.tracking.trackers import (
     UncheckedTracker,
     UnionTracker,
 )
+from raftlog.machine.tracking.value_tree import is_frozen
 from raftlog.machine.values.codec import MAX_JSON_DEPTH
 from raftlog.machine.values.nodes import (
     OBJECT_TYPES,
@@ -45,6 +47,7 @@ from raftlog.machine.values.nodes import (
     classes_of,
     has_node,
     unwrapped,
+    walk_type,
 )
 from raftlog.machine.values.ordered_sets import ORDERED, OrderedSet
 from raftlog.machine.values.type_tree import is_table
@@ -116,7 +119,7 @@ class TrackerBuilder:
         return hidden
 
     def _key(self, node: shapes.Type) -> Tracker:
-        """Return the tracker of keys or members, which must not change once they are hashed, even if they could."""
+        """Return the tracker of keys or members. Only old classes have keys that can change: see `_mutable_keys`."""
         tracker = self.build(node)
         return LeafTracker(node) if tracker.has_nodes else tracker
 
@@ -207,6 +210,11 @@ def why_untrackable(tracker: Tracker, initial: Any) -> str:
     """Return why the writes to an attribute with this initial value could not be logged, or ""."""
     if has_node(tracker.node, shapes.ByteArrayType):
         return "holds a bytearray, whose changes cannot be rolled back: use bytes"
+    if (key := next(_mutable_keys(tracker.node), None)) is not None:
+        return (
+            f"has a {key.__name__} as a key or as a member of a set, where its changes cannot be rolled back: make the "
+            "class frozen with immutable fields, or keep such objects as the values of a dict"
+        )
     cls = plain_class(initial)
     is_container = isinstance(initial, MutableMapping | MutableSequence | MutableSet) and not is_table(cls)
     if is_container and (cls not in TRACKED or (cls is SortedList and tracker.parts[0].has_nodes)):
@@ -216,6 +224,18 @@ def why_untrackable(tracker: Tracker, initial: Any) -> str:
             "OrderedDict, SortedDict, list, deque or set, or a SortedList of immutable items"
         )
     return ""
+
+
+def _mutable_keys(node: shapes.Type) -> Iterator[type]:
+    """Yield the classes within a type that are hashed as keys or members, although their objects can change."""
+    for container in map(unwrapped, walk_type(node)):
+        if isinstance(container, shapes.DictType | shapes.SetType | shapes.FrozenSetType):
+            for part in map(unwrapped, walk_type(next(iter(children(container))))):
+                if isinstance(part, OBJECT_TYPES) and not isinstance(part, shapes.TypedDictType):
+                    holds_container = has_node(
+                        part, (shapes.ListType, shapes.DictType, shapes.SetType, JsonType)
+                    )
+                    yield from (cls for cls in classes_of(part) if holds_container or not is_frozen(cls))
 
 
 def _item_prototype(container: Any, item: shapes.Type) -> Any:

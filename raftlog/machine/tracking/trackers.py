@@ -129,7 +129,17 @@ class Tracker:
                 value, "an integer has at most 64 bits: limit it, or make it a Decimal or str"
             ) from None
         except NO_ENCODING as error:
-            raise Unstorable.of(value, f"{error}. Convert the value, or change the annotation") from None
+            reason, classes = str(error), classes_of(self.node)
+            # The decoder names the encoded forms of these classes, such as `str` for a `Decimal`.
+            if (
+                isinstance(value, date | time | timedelta | Decimal | UUID)
+                and classes
+                and type(value) not in classes
+            ):
+                reason = (
+                    f"Expected `{' | '.join(cls.__name__ for cls in classes)}`, got `{type(value).__name__}`"
+                )
+            raise Unstorable.of(value, f"{reason}. Convert the value, or change the annotation") from None
         adoption.retire_all(value)
         return converted
 

@@ -18,6 +18,7 @@ from raftlog.machine.applying.state_parts import (
     has_stable_digest,
 )
 from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.protocols import KeepsTimes
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.node.conditions import Condition, Problem
 from raftlog.node.context import GroupContext
@@ -77,11 +78,10 @@ class StateRecorder:
         """Record the state after a time slice that may have changed it: at once if that is cheap, or else later."""
         for applied in entries:
             entry = applied.entry
-            self._is_dirty |= entry.kind is not EntryKind.NO_OP or entry.payload not in (
-                b"",
-                COMPARE,
-                COMPARE_PARTS,
-            )
+            if entry.kind is not EntryKind.NO_OP or entry.payload not in (b"", COMPARE, COMPARE_PARTS):
+                self._is_dirty = True
+            elif not self._is_dirty:  # a new term shifts the stored times
+                self._is_dirty = isinstance(self._applier.machine, KeepsTimes)
             self._size = self._size + entry.size if applied.state is None else applied.state.size
         if self._size > SMALL_STATE:
             self._size = self._queue.table_watch.state.digested_size(self._size)

@@ -49,7 +49,7 @@ async def assert_is_rejected(world, friend):
         with pytest.raises(MachineFault):
             await client.call(Points.give, HERE, friend)
         assert await client.call(Points.balance, HERE) == before
-    assert any(f"Points.balances is marked ByKey, and its key {friend!r}" in line for line in world.log)
+    assert any(f"Points.balances is divided by key, and its key {friend!r}" in line for line in world.log)
 
 
 @cluster_test(nodes=3)

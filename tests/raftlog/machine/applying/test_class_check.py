@@ -460,6 +460,21 @@ def test_a_read_of_a_changed_global_counts_in_any_method(define, reader):
 @pytest.mark.parametrize(
     "body",
     [
+        "mine = dict(DEFAULTS, b=[])\nmine['c'] = 1\nmine['a'].append(1)",
+        "mine = {**DEFAULTS, 'b': []}\nmine['a'][0] += 1",
+        "import copy\nmine = copy.copy(DEFAULTS)\nmine['a'].clear()",
+        "self.users[key] = DEFAULTS.copy()\nif key:\n    self.users[key]['a'].append(1)",
+        "self.users = DEFAULTS\nself.users[key] = 1",
+    ],
+)
+def test_a_change_of_a_global_through_a_shallow_copy_or_the_state_is_rejected(define, body):
+    machine = define(body, "users: dict[str, Any]\ndef __init__(self):\n    self.users = {}")
+    assert texts_of(machine) == {"Notes changes and reads the global DEFAULTS"}
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
         # Globals that are only written
         "LOG.append(key)",
         "global n\nn += 1",
@@ -476,6 +491,12 @@ def test_a_read_of_a_changed_global_counts_in_any_method(define, reader):
         # Constants and their copies
         "return self.texts.get(key), DEFAULTS[key], len(LOG), MEMO, walk(key), next(iter(self.heap))",
         "mine = dict(DEFAULTS)\nmine[key] = 1\nreturn mine",
+        "mine = dict(DEFAULTS, a=[])\nmine['a'].append(1)",
+        "mine = {**DEFAULTS, key: []}\nmine['a'].append(1)",
+        "mine = DEFAULTS.copy()\nif key:\n    mine['a'] = []\nmine['a'].append(1)",
+        "mine = DEFAULTS.copy()\nmine.update(a=[])\nmine['a'].append(1)",
+        "mine = {}\nmine[key] = DEFAULTS\nkey += 'b'\nmine[key].clear()",
+        "mine = {}\nmine[key] = DEFAULTS\nif key:\n    mine[key] = {}\nmine[key].clear()",
         "mine = self.texts\nmine = mine.copy()\nmine[key] = 1",
         "mine = self.texts\nif key:\n    mine = {}\nif key:\n    mine[key] = 1",
         "mine = self.heap[:]\nmine.sort()",

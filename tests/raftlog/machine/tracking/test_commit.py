@@ -4,7 +4,7 @@ import copy
 import dataclasses
 import enum
 import re
-from collections import Counter, defaultdict, deque
+from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
@@ -16,14 +16,17 @@ import attrs
 import msgspec
 import pydantic
 import pytest
+from sortedcontainers import SortedList
 
 from raftlog import ByKey
+from raftlog.machine.applying.snapshot_check import verify_snapshot
 from raftlog.machine.result import Kind
 from raftlog.machine.shard_key import ShardNumbers, shard_of_key
 from raftlog.machine.tracking.state import tracked_state
 from statemachines.kv import KeyValue
 from tests.raftlog.machine.tracking.generated import describe
 from tests.raftlog.machine.tracking.support import Node, machine_with, then_reject
+from tests.support.logs import snapshot
 
 T = TypeVar("T")
 OSLO = ZoneInfo("Europe/Oslo")
@@ -164,6 +167,8 @@ MISTYPED = [
         "set the factory",
     ),
     (datetime, lambda: NAIVE, assign(datetime(2030, 1, 1, tzinfo=Summer())), "use zoneinfo.ZoneInfo"),
+    (dict[str, int], lambda: defaultdict(lambda: 42), assign(defaultdict(int)), "with the default 42"),
+    (float, float, assign(Decimal(1)), "Expected `float`, got `Decimal`"),
     (int, int, lambda s: setattr(s, "valeu", 1), "Shop.valeu is set but not annotated"),
     (int, int, lambda s: delattr(s, "value"), "Shop.value is part of the state"),
 ]
@@ -218,6 +223,52 @@ def test_attributes_that_change_places_or_names_are_rolled_back():
     node.run(then_reject(swap))
     node.fails(lambda shop: vars(shop).update(c=vars(shop).pop("b")), "Shop.c is set")
     assert vars(node.state) == {"a": 1, "b": 2}
+
+
+@pytest.mark.parametrize(
+    "hint, factory, change",
+    [
+        (defaultdict[str, deque[int]], lambda: deque(maxlen=2), lambda item: item.extend([1, 2, 3])),
+        (dict[str, list[int]], SortedList, lambda item: item.update([2, 1])),
+        (defaultdict[str, Counter[str]], Counter, lambda item: item.update("aba")),
+        (
+            defaultdict[str, OrderedDict[int, int]],
+            OrderedDict,
+            lambda item: (item.update({1: 1, 2: 2}), item.move_to_end(1)),
+        ),
+        (
+            defaultdict[str, defaultdict[str, deque[int]]],
+            lambda: defaultdict(deque),
+            lambda item: item["b"].append(1),
+        ),
+    ],
+    ids=["deque", "SortedList", "Counter", "OrderedDict", "defaultdict"],
+)
+def test_the_special_containers_in_a_defaultdict_survive_a_restart(hint, factory, change):
+    node, expected = holding(hint, lambda: defaultdict(factory)), defaultdict(factory)
+    change(expected["a"])
+    node.commit(lambda shop: change(shop.value["a"]))
+    verify_snapshot(node.applier.rebuild, lambda: snapshot(node.applier), node.state)
+    node.restart()
+    assert describe(node.state.value) == describe(expected)
+
+
+class Visits(pydantic.BaseModel):
+    count: int = 0
+    _seen: int = 0
+    _pages: list[int] = pydantic.PrivateAttr(default_factory=list)
+    _last: str = ""
+
+
+def test_a_model_that_is_reset_by_its_constructor_is_rolled_back():
+    node = holding(Visits, Visits)
+    node.commit(lambda shop: (setattr(shop.value, "count", 1), shop.value._pages.append(1)))
+    node.run(then_reject(lambda shop: shop.value.__init__()))
+    assert (node.state.value.count, node.state.value._pages) == (1, [1])
+    verify_snapshot(node.applier.rebuild, lambda: snapshot(node.applier), node.state)
+    node.commit(lambda shop: shop.value.__init__(count=2))
+    node.run(then_reject(lambda shop: shop.value._pages.append(1)))
+    assert node.state.value == Visits(count=2)
 
 
 def test_a_converted_key_keeps_its_place():

@@ -213,6 +213,15 @@ def test_a_savepoint_works_in_sql():
     assert (Notes().add(context), context.emitted) == (0, [])
 
 
+def test_a_plain_context_keeps_an_event_as_it_was_emitted():
+    class Noted(Event):
+        notes: list[str]
+
+    (context := Context()).emit(Noted(notes := ["first"]))
+    notes.append("later")
+    assert context.emitted == [Noted(["first"])]
+
+
 def test_a_query_that_is_interrupted_on_any_line_changes_nothing():
     def step(shop):
         del shop.orders[1]
@@ -553,6 +562,11 @@ class Inventory(dict):
     pass
 
 
+@dataclass(unsafe_hash=True, order=True)
+class Player:
+    name: str
+
+
 class Partial(Machine, atomic=False):
     pass
 
@@ -570,6 +584,8 @@ SHARED = []
             machine_with(one=(list[int], lambda: SHARED), two=(list[int], lambda: SHARED)),
             "Shop.one and in Shop.two",
         ),
+        (machine_with(players=(dict[str, set[Player]], dict)), "Shop.players has a Player as a key"),
+        (machine_with(scores=(dict[tuple[int, Player], int], dict)), "Shop.scores has a Player as a key"),
         (machine_with(KeyValue, spy=(object, int)), "attribute 'spy' of Shop has no concrete type"),
     ],
 )

@@ -6,13 +6,13 @@ from collections import defaultdict
 import pydantic
 import pytest
 
-from raftlog import Machine, command
+from raftlog import Machine, command, query
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.applying.state_parts import digest_attributes
 from raftlog.machine.calls import decode_result, encode_call
 from raftlog.node.state.state_recorder import SMALL_STATE
-from tests.raftlog.node.state.support import Till, all_serve, restart, run, totals_served, warnings_of
-from tests.support.cluster import cluster_test, node_of, run_cluster
+from tests.raftlog.node.state.support import Till, all_serve, restart, run, stop, totals_served, warnings_of
+from tests.support.cluster import cluster_test, leader_of, node_of, run_cluster
 
 
 def ask(world, *call):
@@ -128,3 +128,30 @@ class Orders(Machine):
 async def test_a_defaultdict_of_models_does_not_prevent_the_digest(world):
     await run(world, (Orders.add,))
     assert all_serve(world)
+
+
+class Shifting(Machine):
+    offset: int = 0
+
+    def shift_times(self, gap):
+        self.offset += gap
+
+    @command
+    def touch(self) -> None:
+        pass
+
+    @query
+    def read(self) -> int:
+        return self.offset
+
+
+@cluster_test(machine=Shifting, nodes=3)
+async def test_times_that_a_new_term_shifts_are_not_blamed_on_a_query(world):
+    await run(world, (Shifting.touch,))
+    await asyncio.sleep(2)
+    await stop(leader_of(world), "kill")
+    await asyncio.sleep(5)
+    host = leader_of(world)
+    assert decode_result(Shifting.read, node_of(host).query(META_GROUP, 1, encode_call(Shifting.read))) > 0
+    await run(world, (Shifting.touch,))
+    assert not [line for line in world.log if "has changed the state" in line]
