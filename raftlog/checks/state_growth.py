@@ -23,6 +23,7 @@ from raftlog.checks.generate.calls import CallGenerator
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.serialization import split_call
 from raftlog.machine.state_kinds import traits_of
+from raftlog.machine.tracking.containers import TrackedList
 from raftlog.machine.typed_machine import Machine
 from raftlog.util.worker.fork import run_in_fork
 
@@ -33,7 +34,7 @@ _ARGUMENTS: Final = 3
 _MAX_STEPS: Final = 200_000
 """Lines after which a command is skipped."""
 _TRACED_EVERY: Final = 50
-"""The interval between traced calls of an atomic class, after the first calls. Tracing makes a table's scan slow."""
+"""The interval between traced calls of a class with tables, after the first calls. Tracing makes a scan slow."""
 _CALL_SECONDS: Final = 1.0
 _TOTAL_SECONDS: Final = 60.0
 
@@ -123,6 +124,8 @@ def _counting_sorts() -> Iterator[dict[Place, int]]:
     real: Callable[..., list[Any]] = builtins.sorted
 
     def note(frame: FrameType, items: list[Any]) -> list[Any]:
+        if frame.f_code is TrackedList.sort.__code__ and frame.f_back is not None:
+            frame = frame.f_back
         if is_user_code(frame):
             sizes[Place(frame.f_code.co_qualname, frame.f_code.co_filename, frame.f_lineno)] = len(items)
         return items

@@ -393,4 +393,8 @@ def is_exempt_code(frame: FrameType) -> bool:
 
 def is_user_code(frame: FrameType) -> bool:
     """Return whether a frame runs the user's code rather than a library's."""
-    return package_of(frame) not in LIBRARIES and "site-packages" not in frame.f_code.co_filename
+    return (
+        (package := package_of(frame)) not in LIBRARIES
+        and not package.startswith("namedtuple_")  # the generated `__new__`, also of raftlog's own tuples
+        and "site-packages" not in frame.f_code.co_filename
+    )

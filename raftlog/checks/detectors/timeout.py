@@ -6,6 +6,7 @@ time limit fails or says that it stopped early.
 """
 
 import signal
+import sys
 import threading
 import time
 import warnings
@@ -126,12 +127,13 @@ def location_of_work(run: Callable[[], object]) -> str:
         run()
         return ""
     nanos_by_line: Counter[Place] = Counter()
-    sampled_at = time.thread_time_ns()
+    sampled_at, own_frame = time.thread_time_ns(), sys._getframe()
 
     def sample(number: int, frame: FrameType | None) -> None:
         nonlocal sampled_at
+        # A commit runs below no line of the command, and the test that has called the check is not to blame.
         while frame is not None and not is_user_code(frame):
-            frame = frame.f_back
+            frame = None if frame is own_frame else frame.f_back
         since, sampled_at = sampled_at, time.thread_time_ns()  # a long call of C code gets one sample
         if frame is not None and frame.f_lineno:
             function = frame.f_code.co_qualname.partition(".<locals>.<")[0]  # a lambda counts for its line

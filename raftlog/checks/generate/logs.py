@@ -63,8 +63,11 @@ _MAX_LOOP_STEPS: Final = 20_000
 """Max lines for a call with a large number, or with unusual arguments after its method has reached a limit."""
 _MAX_LOG_STEPS: Final = 30_000_000
 """Lines after which a log ends, even if it is shorter than planned."""
-_LOOP_SECONDS: Final = 0.15
-"""The time limit for a call with a large number, which may loop in C."""
+_LOOP_SECONDS: Final = 1.0
+"""The time limit for a call with a large number, which may loop in C.
+
+A loop in Python must reach `_MAX_LOOP_STEPS` first, even if each line writes to the state, which is slow when traced.
+"""
 _REPLAY_SECONDS: Final = 1.0
 """The time limit for one replay in the search for the time at which a command changes its behavior."""
 _LOG_SECONDS: Final = 40.0
