@@ -9,6 +9,7 @@ from raftlog.checks.debugging import observed
 from raftlog.checks.detectors.side_effects import EffectDetector, OutsideEffect
 from raftlog.checks.detectors.timeout import SLOW_ADVICE, CommandTimeout, run_limited
 from raftlog.checks.detectors.tracing import describe
+from raftlog.checks.formatting import query_advice
 from raftlog.checks.replay import PROBE_RESULT, MachineWrapper, encoded_state, subclass_for
 from raftlog.core.entry import Command
 from raftlog.core.versions import LEVEL
@@ -129,7 +130,7 @@ class MonitoredMachine(MachineWrapper):
                 Violation(
                     "query",
                     f"{self.inner.method_of(query)} is a query and changed the state of the one node that ran it:"
-                    " make it a command",
+                    f" {query_advice(self.inner)}",
                 )
             )
         return result

@@ -112,13 +112,14 @@ class SimulationFailed(Portable, AssertionError):
     - `determinism`: the same log gave other results or another state in another process.
     - `sealed`: a command used a clock, randomness, the environment, files, sockets, threads or processes, or
       depends on a value that its module read from those at import time.
-    - `rollback`: a command changed the state and then raised a declared error.
+    - `rollback`: a command raised an error, and its changes were not undone: the class saves its own state, or a
+      write such as `list.append(items, item)` bypassed raftlog.
     - `split`: the state could not be divided, or its division lost, duplicated or misplaced data.
     - `fault`: a command or query raised an undeclared exception.
     - `result`: a result or event does not match its annotation.
     - `rounding`: an integer argument above 2**53 was converted to a float and back.
     - `restore`: a replica restored from a snapshot behaves differently, or a captured view of the state changed.
-    - `query`: a query changed the state.
+    - `query`: a query changed the state, and for the same reasons the change was not undone.
     - `state`: nodes that applied the same log have different states.
     - `slow`: a command took too much CPU time, or did not end.
     - `invariant`, `workload`, `afterwards`, `test`: your own code failed.

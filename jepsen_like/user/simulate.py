@@ -69,7 +69,8 @@ def simulate(
     dropped if its arguments may be the cause. These cases always fail the run:
 
     - an undeclared `MachineError`, a `NameError`, or an `AttributeError` or `TypeError` in code that parses no text;
-    - a `LookupError` or an exception from your own `raise`, if the command has already changed the state;
+    - a `LookupError` or an exception from your own `raise`, if the command leaves changes in a class that saves its
+      own state;
     - an exception from your own `raise` for a call that succeeded earlier;
     - an SQL statement that breaks on an apostrophe in an argument;
     - a division by zero, or `max()` or `pop()` of an empty collection, if other arguments fail too;
@@ -80,7 +81,7 @@ def simulate(
     code, or 20,000 if an argument is a large number that another call returned. Line counts can differ between
     Python versions. Time matters only for `minutes`, `slow` and these limits:
 
-    - A command that does not end, such as a loop in C, is stopped after 0.15 to 10 s of CPU time and fails the run.
+    - A command that does not end, such as a loop in C, is stopped after 1 to 10 s of CPU time and fails the run.
       If generated arguments may be the cause, the call is skipped with an `IncompleteCheckWarning` instead. Run
       `pytest -W error::raftlog.IncompleteCheckWarning` to make that warning a failure.
     - Shrinking a failure stops after 10 s, and the message then says so.

@@ -8,7 +8,7 @@
 - `replicas`: runs one log through all checks.
 - `audit`, `subprocess_replay`: replay a log in this process and in a second one. `simulate` uses both, too.
 - `replay`, `command_log`: build a log, and apply it command by command.
-- `state_access`: reads the state of an instance, also that of an atomic class.
+- `state_access`: reads the state of an instance, also its tables.
 - `debugging`: makes `print`, `logging` and `breakpoint()` act once, in `simulate` too.
 - `lineage`: replays a log across splits.
 - `float_rounding`, `state_growth`, `unordered_sql`: checks for one kind of bug each.

@@ -16,12 +16,24 @@ from raftlog.checks.debugging import observed
 from raftlog.checks.detectors.global_mutation import OutsideData
 from raftlog.checks.detectors.side_effects import EffectDetector, OutsideEffect
 from raftlog.checks.detectors.timeout import SLOW_ADVICE, TIMEOUT_SECONDS, CommandTimeout, run_limited
-from raftlog.checks.detectors.tracing import describe_fault, location_of_declared, location_of_return
+from raftlog.checks.detectors.tracing import (
+    describe,
+    describe_fault,
+    location_of_declared,
+    location_of_return,
+)
 from raftlog.checks.diagnosis.causes import CauseFinder
 from raftlog.checks.diagnosis.failure_trace import SeenCall
 from raftlog.checks.diagnosis.line_coverage import Observer, observe_command
 from raftlog.checks.diagnosis.object_identity import find_identity
-from raftlog.checks.formatting import OUTSIDE_ADVICE, call_text, result_text, state_difference
+from raftlog.checks.formatting import (
+    BYPASS_ADVICE,
+    OUTSIDE_ADVICE,
+    call_text,
+    query_advice,
+    result_text,
+    state_difference,
+)
 from raftlog.checks.replay import (
     CommandWrapper,
     StateHashes,
@@ -42,6 +54,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import difference
 from raftlog.machine.method import changes_when_decoded
 from raftlog.machine.result import Kind, Result
+from raftlog.machine.rollback import is_rolled_back
 from raftlog.machine.serialization import has_post_init
 from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import ApplyStopped, Context, StateMachine
@@ -58,6 +71,10 @@ _CHANGED_OBJECT = (
     "an object that changes when it is decoded:"
     " annotate its actual class, and make its __post_init__ idempotent"
 )
+_OWN_STATE_ADVICE = (
+    "a declared error means that nothing happened, and the class saves its own state,"
+    " so raise the error before changing anything"
+)
 
 
 class Defect(NamedTuple):
@@ -68,7 +85,7 @@ class Defect(NamedTuple):
     problem: str
     cause: BaseException | None = None
     changed_state: bool = False
-    """Whether the command had changed the state before it raised `cause`."""
+    """Whether the command has left a changed state, although it raised `cause`."""
     after: SeenCall | None = None
     """The command after which the defect appeared, if the bug may be in any of its lines or in an earlier command."""
 
@@ -82,7 +99,8 @@ class Audit:
     """Applies one log as a replica would, and checks these properties.
 
     - No command has side effects or raises an undeclared exception.
-    - A declared error leaves the state unchanged. Results and events match their annotations.
+    - A declared error leaves the state unchanged, and so does any exception that callers are told was rolled back.
+    - Results and events match their annotations.
     - A replica restored from a snapshot before any entry has the same state, query results and later behavior as
       the original. A view from `capture` never changes.
     - Queries change nothing, and the user's invariant holds after every command.
@@ -313,7 +331,8 @@ class Audit:
             if before is not None and self._hashes.hash(original.machine) != before:
                 place = self.causes.mutating_line(query, original.applied.index)
                 where = f", in {place}" if place else ""
-                self._report("query", f"{name} is a query and changed the state{where}: make it a command")
+                advice = query_advice(users_machine(original))
+                self._report("query", f"{name} is a query and changed the state{where}: {advice}")
 
     def _report_restored(
         self,
@@ -423,12 +442,15 @@ class Audit:
         elif isinstance(error, CommandTimeout):
             self._report("slow", f"{command_text} {error}: {SLOW_ADVICE}", error)
             raise error  # a replay would not end, either
-        # Report an undeclared exception, and say whether the command had already changed the state.
+        # Report an undeclared exception, and say whether the command's changes have stayed.
         state = self._state_hash(machine, command_text, context)
         this_call = SeenCall(body, at=(context.index, context.ordinal))
         changed = None not in (state, before) and state != before
         if error is not None and is_unstorable(error):
             self._report_unsavable(command_text, context, error)
+        elif error is not None and changed and is_rolled_back(type(machine), error):
+            text = f"{command_text} changed the state and then raised {describe(error)}: {BYPASS_ADVICE}"
+            self._report("rollback", text, error, after=this_call)
         elif error is not None and not self._allow_faults:
             if isinstance(error, OverflowError) and "serialize" in str(error):
                 place = self._location(context, location_of_return)
@@ -441,11 +463,11 @@ class Audit:
         # A declared error promises clients that nothing happened.
         if result.kind in (Kind.ERROR, Kind.BAD_COMMAND) and changed:
             raised = result_text(machine, body, compact_result(result))
+            advice = BYPASS_ADVICE if traits_of(type(machine)).undoes_faults else _OWN_STATE_ADVICE
             self._report(
                 "rollback",
                 f"{command_text} changed the state and then raised"
-                f" {raised}{self._location(context, location_of_declared)}:"
-                " a declared error means that nothing happened, so raise it before changing anything",
+                f" {raised}{self._location(context, location_of_declared)}: {advice}",
             )
         # Check the result and the user's invariant, then record the command for the comparison with other replicas.
         self._check_result(
@@ -519,7 +541,7 @@ class Audit:
             return None
 
     def _report_unsavable(self, command_text: str, context: Context, error: Exception) -> None:
-        culprit = self.causes.unserializable_line(context.index)
+        culprit = self.causes.unserializable_line(context.index) or self.causes.lossy_line(context.index)
         line = f", in {culprit.function} ({culprit.file}:{culprit.line})" if culprit else ""
         place = line or self._location(context, location_of_return)
         self._report("restore", f"after {command_text} the state cannot be saved: {error}{place}")

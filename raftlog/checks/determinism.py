@@ -71,13 +71,13 @@ def check_machine(
     - A restored state has the same types and shared references, and returns the same query results.
     - No command leaves a value that a restart would not restore, such as a mistyped or shared one.
     - A command that ends in a declared error or BAD_COMMAND leaves the state unchanged. This finds the writes that
-      raftlog cannot roll back: those through `vars` and the like, and those to a state that the class saves itself.
+      raftlog cannot roll back: those such as `object.__setattr__`, and those to a state that the class saves itself.
     - Results and errors match the methods' annotations.
     - Timers fire when due, some of them late, and up to 20 after the last command. They are checked like commands.
     - `session_ended` raises nothing and keeps the invariant, both for the commands' client and for an idle client.
     - No integer argument above 2**53 is converted to a float and back.
     - No SQL statement depends on the order in which SQLite finds rows, or loses a fraction by dividing integers.
-    - Queries, which run after every entry, change nothing.
+    - Queries, which run after every entry, leave the state unchanged too.
     - If the class has `ByKey`, `Copied` or `keep_keys`, a split keeps the results of keyed and merged queries.
     - Every command ends. A command that computes for over 1 s causes a `SlowCommandWarning`, as does a generated
       command that sorts more items with each call.

@@ -9,7 +9,7 @@ from raftlog.machine.calls import decode_result
 from raftlog.machine.errors import MachineError
 from raftlog.machine.masking import masked_call
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.state_kinds import access_to
+from raftlog.machine.state_kinds import access_to, traits_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
 
@@ -20,9 +20,21 @@ OUTSIDE_ADVICE = (
     " annotated attribute"
 )
 """The default advice for a command that differs between two replicas in one process."""
+BYPASS_ADVICE = (
+    "raftlog cannot undo a write such as object.__setattr__(obj, ...) or list.append(items, ...),"
+    " so assign the attribute or call the object's own method"
+)
+"""The advice if a change outlasts a query or a failed command, although raftlog itself saves the state."""
 LONG_RESULT = "something long"
 _MAX_SHOWN_CHARACTERS = 120
 """Max characters of a value in a message."""
+
+
+def query_advice(machine: StateMachine) -> str:
+    """Return the advice for a query whose change of the state was not undone."""
+    if traits_of(type(machine)).undoes_faults:
+        return BYPASS_ADVICE
+    return "make it a command, because the class saves its own state"
 
 
 def call_text(machine: StateMachine, body: bytes) -> str:

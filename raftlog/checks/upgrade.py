@@ -107,15 +107,15 @@ def check_upgrade(
       text values can all be renamed at once.
     - A new field whose default varies, such as `uuid4`, is rejected even with approval: assign it in a migration.
     - A default cannot change while a stored object lacks that field. Assign the field in a migration, or first deploy
-      the class as atomic (a struct without `omit_defaults`), and let such timers and unhandled events end.
+      a struct without `omit_defaults`, and let such timers and unhandled events end.
     - If the old code has stored a value of the wrong type, an approval converts a number, and otherwise drops the
       smallest field or row around the value.
     - A table that keeps its types is linked, and no row is read. Other tables are converted ahead of time, into a
       copy on disk. Without a migration, a key type can change only between an enum or `NamedTuple` and its plain
       values. A `dict` that becomes a `Table` loses its order of insertion, also if you go back. A `Table` that becomes
       a `dict` is loaded into memory.
-    - When a class becomes atomic or stops being so, earlier commands keep their effects. A method that raises after
-      a change, or whose result depends on a dict's order, then behaves differently and needs a new `revision`.
+    - When a `dict` becomes a `Table` or the reverse, earlier commands keep their effects. A method whose result
+      depends on the order of the keys then behaves differently, and needs a new `revision`.
     - In `migrate`, `self.orders = old.open` renames a table, and a loop over `old.open.items()` converts it in
       constant memory if the loop builds new values. Calls wait for the whole loop.
 

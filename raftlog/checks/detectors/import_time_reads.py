@@ -243,7 +243,7 @@ def alter(imported: ImportedValue, variant: int) -> str:
 
 
 def _set_default(owner: Any, name: str, value: object, replacement: object) -> None:
-    """Replace a global or class attribute. An atomic class has each default in a descriptor, even an inherited one."""
+    """Replace a global or class attribute. A class with tables has each default in a descriptor."""
     if not isinstance(vars(owner)[name], StoredAttribute):
         setattr(owner, name, replacement)
     classes = [owner] if isinstance(owner, type) else []

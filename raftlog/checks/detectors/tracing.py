@@ -52,7 +52,7 @@ def describe(error: BaseException) -> str:
 def describe_fault(error: BaseException, *, changed: bool) -> str:
     """Format a command's undeclared exception, with advice.
 
-    `changed` says whether the command changed the state.
+    `changed` says whether the command's changes have stayed, because its class saves its own state.
     """
     name, text = type(error).__name__, describe(error)
     if "during iteration" in text:
@@ -63,8 +63,8 @@ def describe_fault(error: BaseException, *, changed: bool) -> str:
         return f"{text}: declare it, as in @command(errors=[{name}])"
     if changed:
         return (
-            f"{text}: what was changed before stays so on every node; check first, and raise a declared "
-            "MachineError"
+            f"{text}: what was changed before stays so on every node, because the class saves its own state; check "
+            "first, and raise a declared MachineError"
         )
     if was_raised(error):
         return (

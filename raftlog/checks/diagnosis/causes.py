@@ -11,7 +11,7 @@ from raftlog.checks.detectors.divergence import Place, RecordedLine, first_chang
 from raftlog.checks.detectors.global_mutation import OutsideData
 from raftlog.checks.detectors.side_effects import EffectDetector
 from raftlog.checks.detectors.timeout import run_limited
-from raftlog.checks.diagnosis.failure_trace import changes_between, state_leaves, trace_statements
+from raftlog.checks.diagnosis.failure_trace import Changes, changes_between, state_leaves, trace_statements
 from raftlog.checks.diagnosis.line_coverage import executed_lines
 from raftlog.checks.diagnosis.lint import GLOBAL_STATE_ADVICE, HARMLESS, Known, find_suspect
 from raftlog.checks.formatting import GENERAL_ADVICE, truncate
@@ -69,8 +69,22 @@ class CauseFinder:
         return None
 
     def mutating_line(self, query: bytes, index: int) -> Place | None:
-        """Return the line at which a query changes the state when it runs after the entry at `index`, or None."""
-        return self._first_change(index, lambda replica: replica.query(query))
+        """Return the line at which a query makes a lasting change when it runs after the entry at `index`, or None."""
+        lasting: Changes = {}
+        with suppress(Exception):
+            before = state_leaves(users_machine(replica := self._replay(index)))
+            replica.query(query)
+            lasting = changes_between(before, state_leaves(users_machine(replica)))
+
+        # Earlier lines may make harmless changes, which are undone.
+        def has_changed(machine: StateMachine) -> int:
+            leaves = state_leaves(machine)
+            return 1 + all(leaves.get(path) == new for path, (_, new) in lasting.items())
+
+        def run(replica: Applier) -> None:
+            replica.query(query)
+
+        return self._first_change(index, run, has_changed) or self._first_change(index, run)
 
     def lossy_line(self, index: int) -> Place | None:
         """Return the line in the entry at `index` after which a snapshot no longer restores the same state, or None."""

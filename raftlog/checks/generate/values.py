@@ -435,7 +435,7 @@ def _constants(machine: type[Machine]) -> Iterator[object]:
         members = [member for name, member in vars(cls).items() if not name.startswith("__annotate")]
         functions = [as_written(getattr(member, "function", member)) for member in members]
         for function in functions:
-            # An atomic class also has functions of raftlog.
+            # A class with tables also has functions of raftlog.
             if isinstance(function, FunctionType) and not str(function.__module__).startswith("raftlog."):
                 names = [function.__globals__.get(name) for name in function.__code__.co_names]
                 yield from _usable([*_constants_of(function.__code__, function.__doc__), *names])

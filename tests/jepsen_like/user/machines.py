@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator
 
 from raftlog import Context, Kind, Machine, MachineError, Result, StateMachine, command, query
+from tests.support.own_state import OWN_SNAPSHOTS
 
 
 class Full(MachineError):
@@ -32,7 +33,9 @@ class Counter(Machine):
 
 
 class HastyError(Counter):
-    """Changes the state and then raises the declared error."""
+    """Changes the state and then raises the declared error. It saves its own state, so nothing is undone."""
+
+    capture, write, restore = OWN_SNAPSHOTS
 
     @command(errors=[Full])
     def add_up_to(self, most: int) -> int:
@@ -75,6 +78,7 @@ class Bytes(StateMachine):
 
 class WritesWhenAsked(Counter):
     asked: int = 0
+    capture, write, restore = OWN_SNAPSHOTS
 
     @query
     def read(self) -> int:

@@ -5,6 +5,7 @@ import random as chance
 import re
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 from random import Random
@@ -15,8 +16,9 @@ import pytest
 from jepsen_like import Report, SimulatedClient, SimulationFailed, SimulationInvalid, faults, simulate
 from jepsen_like.check import SequentialModel, check_set_full
 from jepsen_like.user.outcome import SEED_VARIABLE
-from raftlog import CallFailed, Kind, Machine, MachineRefused, command, query
+from raftlog import CallFailed, Kind, Machine, MachineFault, MachineRefused, command, query
 from tests.jepsen_like.user import machines as m
+from tests.raftlog.checks.bypassing_machines import BYPASSING, Untidy
 
 Workload = Callable[[SimulatedClient, Random], Awaitable[object]]
 SECOND = 1_000_000
@@ -343,3 +345,31 @@ def test_a_machine_that_no_node_accepts_is_refused() -> None:
         simulate(Lost, add, another_process=False)
     with pytest.raises(MachineRefused, match=r"is no class of a state machine: give the class itself"):
         simulate(m.Counter(), add)  # type: ignore[arg-type]
+
+
+async def call_untidy(client, random):
+    await client.call(Untidy.best, 1)
+    await client.call(Untidy.succeed)
+    with suppress(MachineFault):
+        await client.call(random.choice((Untidy.reject, Untidy.crash)))
+
+
+@pytest.mark.medium
+def test_changes_that_are_undone_are_no_failures() -> None:
+    simulate(Untidy, call_untidy, seeds=1, span="3s", machine_faults=True, another_process=False)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("machine", BYPASSING)
+@pytest.mark.parametrize(
+    "call, check",
+    [((Untidy.best, 1), "query"), ((Untidy.reject,), "rollback"), ((Untidy.crash,), "rollback")],
+)
+def test_a_write_past_the_barrier_fails_the_run(machine, call, check) -> None:
+    async def workload(client, random):
+        await client.call(Untidy.succeed)
+        with suppress(MachineFault):
+            await client.call(*call)
+
+    with pytest.raises(SimulationFailed, match=f"failed: {check}: .*raftlog cannot undo a write"):
+        simulate(machine, workload, seeds=1, span="1s", faults=(), machine_faults=True, another_process=False)

@@ -54,7 +54,7 @@ class Closed(MachineError):
 class Careless(Orders):
     @command(shard_by="user", errors=[Closed])
     def order_late(self, user: str) -> None:
-        self.users.append(user)
+        list.append(self.users, user)  # which is not undone
         raise Closed
 
 

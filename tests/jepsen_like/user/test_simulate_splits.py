@@ -66,6 +66,7 @@ class CarelessChild(Visits):
     def add(self, user: str) -> int:
         count = super().add(user)
         if self.is_child:
+            dict.clear(self.counts)  # which is not undone
             raise Closed
         return count
 

@@ -1,4 +1,4 @@
-"""`simulate` and its fixture with atomic classes and tables."""
+"""`simulate` and its fixture with classes that rely on rollbacks, and with tables."""
 
 from contextlib import suppress
 
@@ -21,16 +21,16 @@ class Stock(SequentialModel):
 
 
 async def sell(client, random):
-    await client.call(twins.AtomicShop.count, "new")
+    await client.call(twins.Shop.count, "new")
     with client.operation("sell", None) as operation:
         try:
-            await client.call(twins.AtomicShop.sell, "item-7")
+            await client.call(twins.Shop.sell, "item-7")
             operation.answer(True)
         except twins.SoldOut:
             operation.answer(False)
 
 
-@pytest.mark.parametrize("shop", [twins.AtomicShop, twins.TabledShop])
+@pytest.mark.parametrize("shop", [twins.Shop, twins.TabledShop])
 def test_a_class_that_relies_on_rollback_passes(shop):
     simulate(
         shop,

@@ -1,10 +1,10 @@
 """Machines with a mistake each, and some without, for checks with drawn calls."""
 
 import json
-from collections import defaultdict
 from dataclasses import dataclass
 
 from raftlog import Context, Machine, MachineError, command, query
+from tests.support.own_state import OWN_SNAPSHOTS
 
 
 class Doubling(Machine):
@@ -26,6 +26,7 @@ class Till(Machine):
     """Refuses after it has changed something."""
 
     cents: int = 0
+    capture, write, restore = OWN_SNAPSHOTS
 
     @command
     def put(self, amount: int) -> int:
@@ -44,17 +45,18 @@ class Visits(Machine):
     """A query adds a key."""
 
     pages: dict[str, int]
+    capture, write, restore = OWN_SNAPSHOTS
 
     def __init__(self) -> None:
-        self.pages = defaultdict(int)
+        self.pages = {}
 
     @command
     def visit(self, page: str) -> None:
-        self.pages[page] += 1
+        self.pages[page] = self.pages.get(page, 0) + 1
 
     @query
     def count(self, page: str) -> int:
-        return self.pages[page]
+        return self.pages.setdefault(page, 0)
 
 
 @dataclass
@@ -220,6 +222,7 @@ class Transfers(Machine):
     """Stops half-way if there is no such account."""
 
     accounts: dict[str, int]
+    capture, write, restore = OWN_SNAPSHOTS
 
     def __init__(self) -> None:
         self.accounts = {"ann": 100, "bob": 100}

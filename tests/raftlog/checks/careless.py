@@ -23,6 +23,7 @@ from raftlog.machine.method import command, query
 from raftlog.machine.state_machine import Context
 from raftlog.machine.typed_machine import Machine
 from tests.support.hiding import unseen
+from tests.support.own_state import OWN_SNAPSHOTS
 
 
 class Refused(MachineError):
@@ -103,6 +104,7 @@ class Hasty(Machine):
     """Changes before it refuses."""
 
     taken: int = 0
+    capture, write, restore = OWN_SNAPSHOTS
 
     @command(errors=[Refused])
     def take(self) -> int:
@@ -126,6 +128,7 @@ class Meddler(Machine):
     """Its query changes the state."""
 
     reads: int = 0
+    capture, write, restore = OWN_SNAPSHOTS
 
     @command
     def nothing(self) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from raftlog import Machine, command, query
 from tests.support.hiding import unseen
+from tests.support.own_state import OWN_SNAPSHOTS
 
 FEES: dict[str, int] = {}
 FEES.update(transfer=len(os.environ.get("UNLIKE_FEE", "xxx")))
@@ -91,6 +92,7 @@ class Scores(Machine):
     """Sorts when it is asked."""
 
     points: list[int]
+    capture, write, restore = OWN_SNAPSHOTS
 
     def __init__(self) -> None:
         self.points = []

@@ -1,9 +1,10 @@
-"""The same mistakes in a class with a dict, an atomic class with a dict, and a class with a table."""
+"""The same mistakes in a class with a dict, and in a class with a table."""
 
 import os
 import random
 import time
 from collections import defaultdict
+from copy import deepcopy
 from dataclasses import dataclass, field
 
 from raftlog import Context, Machine, MachineError, Table, command, query
@@ -70,6 +71,11 @@ class Plain(Machine):
         unseen(self).last = key
 
     @command
+    def shared(self, key: str) -> None:
+        self.items["item-0"] = self.items[key]
+        self.items[key].count += 1
+
+    @command
     def wrong_result(self, key: str) -> str:
         self.items[key].count += 1
         return self.items[key].count
@@ -88,10 +94,6 @@ class Plain(Machine):
         raise SoldOut
 
 
-class Atomic(Plain, atomic=True):
-    pass
-
-
 class Tabled(Plain):
     items: Table[str, Item]
 
@@ -108,17 +110,13 @@ class PlainLimit(Machine):
         return self.limit
 
 
-class AtomicLimit(PlainLimit, atomic=True):
-    pass
-
-
-class TabledLimit(AtomicLimit):
+class TabledLimit(PlainLimit):
     items: Table[str, int]
     limit: int = int(os.environ.get("TWINS_LIMIT", "6"))
 
 
-class AtomicShop(Machine, atomic=True):
-    """Correct only because it is atomic."""
+class Shop(Machine):
+    """Correct only because failed commands and queries are undone."""
 
     items: dict[str, Item]
     sales: defaultdict[str, int]
@@ -130,7 +128,10 @@ class AtomicShop(Machine, atomic=True):
 
     @command(errors=[SoldOut])
     def sell(self, context: Context, key: str) -> int:
-        item = self.last = self.items.setdefault(key, Item())
+        self.last = deepcopy(item := self.items.setdefault(key, Item()))
+        return self._sell(key, item)
+
+    def _sell(self, key: str, item: Item) -> int:
         item.count -= 1
         self.sales[key] += 1
         if item.count < 0:
@@ -142,8 +143,13 @@ class AtomicShop(Machine, atomic=True):
         return self.items.setdefault(key, Item()).count
 
 
-class TabledShop(AtomicShop):
+class TabledShop(Shop):
     items: Table[str, Item]
+
+    @command(errors=[SoldOut])
+    def sell(self, context: Context, key: str) -> int:
+        self.last = self.items.setdefault(key, Item())  # a row may be in an attribute too
+        return self._sell(key, self.last)
 
 
 def is_balanced(shops):

@@ -1,12 +1,13 @@
 """`Audit` replays the log of a simulated run, and reports commands that could make replicas differ."""
 
+import inspect
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from typing import Any
 
 import pytest
 
-from raftlog import Context, Machine, command, encode_call, query
+from raftlog import CheckFailed, Context, Machine, check_machine, command, encode_call, query
 from raftlog.checks.audit import Audit
 from raftlog.checks.replay import StateHashes
 from raftlog.checks.subprocess_replay import ReplayProcess
@@ -15,6 +16,7 @@ from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.state_machine import SESSIONS
 from statemachines.counter import Counter
 from tests.raftlog.checks import careless as m
+from tests.raftlog.checks.bypassing_machines import BYPASSING, UNDONE, Untidy
 from tests.support.logs import Log, open_session, sessionless
 
 ADD = encode_call(Counter.add, 1)
@@ -143,3 +145,25 @@ def test_a_slow_command_is_named(processes: ExitStack) -> None:
     assert other.compare(log.entries, audit) is None
     defect = other.compare(log.entries, audit, slow=5_000)
     assert defect.problem.startswith("Laborious.add(2000000) (entry 2, command 0) took "), defect
+
+
+@pytest.mark.parametrize("machine", UNDONE)
+def test_changes_that_are_undone_are_no_defects(machine) -> None:
+    commands = [encode_call(Untidy.reject), encode_call(Untidy.crash)]
+    check_machine(machine, commands, queries=[encode_call(Untidy.best, 1)], faults=True, hash_seeds=())
+
+
+@pytest.mark.parametrize("machine", BYPASSING)
+@pytest.mark.parametrize("method, error", [("reject", "Rejected"), ("crash", "ZeroDivisionError")])
+def test_a_write_past_the_barrier_is_found_in_a_failing_command(machine, method, error) -> None:
+    with pytest.raises(CheckFailed, match=f"changed the state and then raised {error}.*cannot undo a write"):
+        check_machine(machine, [encode_call(getattr(machine, method))], faults=True, hash_seeds=())
+
+
+@pytest.mark.parametrize("machine", BYPASSING)
+def test_a_write_past_the_barrier_is_found_in_a_query_with_its_line(machine) -> None:
+    line = inspect.getsourcelines(machine._change)[1] + 2
+    with pytest.raises(
+        CheckFailed, match=rf"best is a query and changed .* line {line}\): raftlog cannot undo"
+    ):
+        check_machine(machine, [], queries=[encode_call(machine.best, 1)], hash_seeds=())

@@ -86,7 +86,7 @@ BAD: list[tuple[type[Machine], Sequence[bytes], str]] = [
     (
         m.Filed,
         [encode_call(m.Filed.keep, "a", m.Note("x"))] * 2,
-        r"Filed.newest .* is also in Filed.by_name\[...\], and comes back as two objects",
+        r"one Note would be both in Filed.newest and in Filed.by_name\['a'\], .* in Filed.keep \(.*careless.py:\d+\)",
     ),
     (m.Lazy, [encode_call(m.Lazy.add)], r"after Lazy.add\(\) \(command 0\) .* Lazy.cache is set but not"),
     (m.Showing, calls(m.Showing.add, *NAMES), r"what Showing.capture\(\) gave .* is changed by entry 2: return"),

@@ -1,4 +1,4 @@
-"""The checks find the same mistakes in atomic classes and tables as in a dict, and no others."""
+"""The checks find the same mistakes in tables as in a dict, and no others."""
 
 import inspect
 import re
@@ -13,8 +13,8 @@ from raftlog.checks.replay import state_chunks
 from tests.raftlog.checks import table_twins as twins
 from tests.raftlog.machine.atomic.conftest import _small_buffers  # noqa: F401
 
-TWINS = [twins.Plain, twins.Atomic, twins.Tabled]
-SHOPS = [twins.AtomicShop, twins.TabledShop]
+TWINS = [twins.Plain, twins.Tabled]
+SHOPS = [twins.Shop, twins.TabledShop]
 
 
 def finding(machine, method, hash_seeds=(), **options):
@@ -68,9 +68,7 @@ def test_findings_name_the_table_and_the_key():
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize(
-    "machine, place", [(twins.Plain, "items"), (twins.Atomic, "items"), (twins.Tabled, "items['item-7']")]
-)
+@pytest.mark.parametrize("machine, place", [(twins.Plain, "items"), (twins.Tabled, "items['item-7']")])
 def test_hash_order_is_found(machine, place):
     text = finding(machine, "hash_order", hash_seeds=(1, 2))
     assert f"another hash seed: {place} is" in text
@@ -78,16 +76,21 @@ def test_hash_order_is_found(machine, place):
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("machine", [twins.PlainLimit, twins.AtomicLimit, twins.TabledLimit])
+@pytest.mark.parametrize("machine", [twins.PlainLimit, twins.TabledLimit])
 def test_a_default_from_the_environment_is_found(machine):
     with pytest.raises(CheckFailed, match=r"Limit\.limit"):
         check_machine(machine, [encode_call(machine.read)], hash_seeds=(1,))
 
 
-def test_only_a_plain_class_must_raise_before_it_changes_anything():
-    assert "or add atomic=True to the class" in finding(twins.Plain, "raises_late")
-    for machine in (twins.Atomic, twins.Tabled):
-        check_machine(machine, [encode_call(machine.raises_late, "item-7")], hash_seeds=())
+@pytest.mark.parametrize("machine", TWINS)
+def test_a_command_may_raise_after_a_change(machine):
+    check_machine(machine, [encode_call(machine.raises_late, "item-7")], hash_seeds=())
+
+
+def test_an_object_in_two_places_is_found_with_its_line():
+    text = finding(twins.Plain, "shared", faults=True)
+    assert "both in Plain.items['item-0'] and in Plain.items['item-7']" in text
+    assert names_line(text, "shared", 1), text
 
 
 @pytest.mark.parametrize("shop", SHOPS)

@@ -43,7 +43,7 @@ HERE: list[tuple[type[Machine], list[bytes], str]] = [
     (
         b.Lists,
         [encode_call(b.Lists.copy)],
-        r"snapshot, since Lists.copy \(global_state_machines.py, line \d+\): Lists.lists\[...\] .* is also in",
+        r"both in Lists.lists\['a'\] and in Lists.lists\['b'\], .* in Lists.copy \(.*global_state_machines.py:\d+\)",
     ),
     (
         b.Bills,
