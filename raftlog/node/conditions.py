@@ -105,8 +105,6 @@ class Notice(StrEnum):
     """Handlers get no events until all nodes are upgraded."""
     HOST_DIFFERS = auto()
     """The node runs the code in force with another library or data file, or has diverged in other surroundings."""
-    LARGE_ATTRIBUTE = auto()
-    """A plain attribute of an atomic class has 256 KiB or more, and slows the calls that use it."""
     STATE_UNVERIFIED = auto()
     """A deployment has replayed commands in another environment, without a digest of the state.
 

@@ -4,6 +4,6 @@
 - `machine_thread`: the thread on which commands and queries run.
 - `event_stream`: stores emitted events for subscribers.
 - `quota`: warns before the state reaches its quota.
-- `table_watch`: the failures and sizes of an atomic class's tables.
+- `table_watch`: the failures and sizes of a state's tables.
 - `rounds`: how often deployments and splits repeat their work on a state ahead of a pause.
 """

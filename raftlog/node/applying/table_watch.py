@@ -9,10 +9,7 @@ from raftlog.machine.local_failure import with_disk_remedy
 from raftlog.machine.state_kinds import access_to
 from raftlog.node.conditions import NOTICE_SPAN, Condition, Notice
 from raftlog.util.clock import Clock
-from raftlog.util.units import format_size
 
-LARGE_ATTRIBUTE_BYTES: Final = 256 << 10
-"""The size from which a plain attribute costs each call milliseconds."""
 CHECK_SECONDS = 3600.0
 MIN_CHECK_PAUSE = 10.0
 """The time in which all files of a group's tables are verified once, and the min seconds between two files."""
@@ -57,10 +54,3 @@ class TableWatch:
                 "in the last hour it had to rebuild its state from a snapshot and the log, because "
                 + with_disk_remedy(f"{self._last_failure[1]}. That loses no data", ", but check the disk"),
             )
-        for name, size in sorted(self.state.encoded_sizes().items()):
-            if size >= LARGE_ATTRIBUTE_BYTES:
-                yield Condition(
-                    Notice.LARGE_ATTRIBUTE,
-                    f"the attribute {self.state.machine.name}.{name} has {format_size(size)}, which every call that "
-                    "uses it must decode: keep that data in a Table (`raftlog docs tables`)",
-                )

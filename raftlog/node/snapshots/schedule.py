@@ -17,7 +17,7 @@ import msgspec
 from raftlog.core.ids import EntryId, GroupId, Index, Micros
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.core.raft import Raft
-from raftlog.core.versions import SHARES_TABLES
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, SHARES_TABLES
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import MAX_COMPARED_BYTES, has_extended_state, live_difference
 from raftlog.machine.code.dependencies import libraries
@@ -210,8 +210,8 @@ class SnapshotSchedule:
         self._checkpoints = deque[CheckpointAt](maxlen=MAX_HELD)
         """The last checkpoints, which may belong to concurrent backups."""
         self._writing_checkpoint: Index = 0
-        self.restore_warning = ""
-        """How a restore changes the state, once a snapshot was taken in spite of that."""
+        self._restore_warnings: dict[bool, str] = {}
+        """How a restore changes the state, once a snapshot was taken in spite of that, by `_checks_commands`."""
 
     def _stagger(self, newest: Manifest | None) -> None:
         """Take the next snapshot of a large state a little early. Replicas count alike, and would all start at once."""
@@ -465,8 +465,13 @@ class SnapshotSchedule:
     def conditions(self) -> Iterator[Condition]:
         if self.problem is not None:
             yield Condition(Problem.SNAPSHOTS_FAIL, self.problem)
-        if self.restore_warning:
-            yield Condition(Problem.RESTORE_DIFFERS, self.restore_warning)
+        if warning := self._restore_warnings.get(self._checks_commands):
+            yield Condition(Problem.RESTORE_DIFFERS, warning)
+
+    @property
+    def _checks_commands(self) -> bool:
+        """Whether a command fails if a restore would change its values. Reaching that level also repairs the state."""
+        return self._applier.versions.level >= COMMANDS_ARE_ATOMIC
 
     @property
     def _size_factor(self) -> int:
@@ -563,15 +568,20 @@ class SnapshotSchedule:
             return None
         if (
             size <= MAX_COMPARED_BYTES
-            and not self.restore_warning
+            and self._checks_commands not in self._restore_warnings
             and (mismatch := live_difference(applier, view))
         ):
             text = f"a restore changes the state: {mismatch}. Test the class with raftlog.check_machine"
+            if not self._checks_commands:
+                text += (
+                    ". Once all members are upgraded, a command fails if it leaves a value of the wrong type, or one "
+                    "mutable object in two places"
+                )
             if is_strict:
                 self._handle_failure(SnapshotUnrestorable(f"no snapshot is taken, because {text}"))
                 return None
             # 0.3.0 kept such snapshots, and without them the log would grow until the disk is full.
-            self.restore_warning = text
+            self._restore_warnings[self._checks_commands] = text
             self._on_event(text, {"group": self._group, **WARNING})
         is_copied = point.is_export and traits_of(type(applier.machine)).shares_rows
         write = applier.write if is_copied else applier.write_shared

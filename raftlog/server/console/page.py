@@ -123,7 +123,7 @@ class ConsolePage:
         """This node's instance of the state machine, for figures that are not replicated.
 
         An example is `slowest_statements()` of an `SqlMachine`. Commands change the instance concurrently. None on a
-        page of the past. For an atomic class this is a copy, whose tables support only `len`.
+        page of the past. Its tables support only `len`.
         """
         self.refreshes = True
         """Whether the browser refreshes the page periodically. Set it to False if the view is expensive."""

@@ -9,10 +9,11 @@ import pytest
 from jepsen_like.sim.node.disks.table_files import damage_records
 from raftlog import Machine, QuotaUsage, Table, command, query
 from raftlog.admin import Refused
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC
 from raftlog.machine.atomic.record_file import RecordFile
 from raftlog.machine.atomic.store import store_of
 from raftlog.machine.calls import encode_call
-from raftlog.machine.state_kinds import for_other_threads
+from raftlog.machine.state_kinds import for_other_threads, manage
 from raftlog.node.conditions import Notice, Problem
 from raftlog.testing.server import SimPorts
 from tests.raftlog.machine.atomic.conftest import _small_buffers  # noqa: F401
@@ -208,8 +209,9 @@ def test_a_comparison_names_the_table_and_repairs_it(tmp_path):
     run(scenario)
 
 
-class Notes(Machine, atomic=True):
+class Notes(Machine):
     notes: list[str]
+    rows: Table[int, int]
 
     def __init__(self) -> None:
         self.notes = []
@@ -222,20 +224,25 @@ class Notes(Machine, atomic=True):
         return QuotaUsage(used=len(self.notes), limit=10, is_default=False, remedy="")
 
 
-def test_a_notice_names_a_large_attribute():
+@pytest.mark.parametrize("level", [COMMANDS_ARE_ATOMIC - 1, COMMANDS_ARE_ATOMIC])
+def test_the_quota_is_read_outside_any_transaction(level):
     async def scenario(world, client):
         await client.call(Notes.write_note, 300_000)
-        assert "Notes.notes has 29" in conditions(host := leader_of(world))[Notice.LARGE_ATTRIBUTE]
-        await client.call(Notes.write_note, 3)
-        assert not conditions(host)
+        assert not conditions(host := leader_of(world))
         assert host.node.replica(0).quota.usage().used == 1
         assert not store_of(machine_of(host)).transaction
 
-    run(scenario, Notes, nodes=1)
+    run(scenario, Notes, nodes=1, level=level)
+
+
+def test_other_threads_get_a_copy_of_encoded_attributes():
+    manage(notes := Notes(), COMMANDS_ARE_ATOMIC - 1)
+    for_other_threads(notes).notes.append("lost")
+    assert notes.notes == []
 
 
 def test_other_threads_get_a_copy_without_rows():
-    for_other_threads(notes := Notes()).notes.append("lost")
+    for_other_threads(notes := Notes()).notes = ["lost"]
     assert notes.notes == []
     (counts := Counts()).add(3)
     assert len(for_other_threads(counts).counts) == 3

@@ -9,10 +9,11 @@ import pytest
 
 from raftlog import command
 from raftlog.core.ids import META_GROUP, EntryId, GroupId, Index
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC
 from raftlog.node.snapshots import schedule
 from raftlog.node.snapshots.retention import Retention
 from tests.raftlog.node.snapshots.support import ControlledBuilder, controlled_builder_test, run_scenario
-from tests.support.cluster import SMALL, Host, SimulatedCluster, add, additions, submit
+from tests.support.cluster import SMALL, Host, SimulatedCluster, add, additions, cluster_test, submit
 from tests.support.scenarios import simulated
 from tests.support.tally import Tally
 
@@ -314,7 +315,7 @@ class Mistyped(Tally):
         return super().add(name, amount)
 
 
-@single_node_test(machine=Mistyped)
+@single_node_test(machine=Mistyped, level=COMMANDS_ARE_ATOMIC - 1)
 async def test_a_snapshot_that_changes_the_state_shows_as_a_problem(
     world: SimulatedCluster, host: Host
 ) -> None:
@@ -325,3 +326,30 @@ async def test_a_snapshot_that_changes_the_state_shows_as_a_problem(
     [condition] = replica.snapshot_schedule.conditions()
     assert condition.name == "restore_differs"
     assert "a restore changes the state" in condition.sentence
+    assert "Once all members are upgraded, a command fails if" in condition.sentence
+
+
+@single_node_test(machine=Mistyped)
+async def test_a_restore_does_not_change_what_a_commit_has_accepted(
+    world: SimulatedCluster, host: Host
+) -> None:
+    await add(world, 60)
+    await asyncio.sleep(1)
+    assert snapshot_ids(host)
+    assert not list(host.node.replica(META_GROUP).snapshot_schedule.conditions())
+
+
+@cluster_test(machine=Mistyped, retention=Retention(entries=50), level=COMMANDS_ARE_ATOMIC - 1)
+async def test_the_problem_of_a_changed_state_ends_when_the_level_rises(world: SimulatedCluster) -> None:
+    first, *others = world.hosts
+    world.level = COMMANDS_ARE_ATOMIC
+    for upgraded, problems in (([first], ["restore_differs"]), (others, [])):
+        for host in upgraded:
+            await host.stop()
+            await host.start()
+            await asyncio.sleep(5)
+        await add(world, 60)
+        await asyncio.sleep(1)
+        assert [
+            each.name for each in first.node.replica(META_GROUP).snapshot_schedule.conditions()
+        ] == problems
