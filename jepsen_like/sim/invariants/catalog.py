@@ -78,7 +78,7 @@ RULES = {
     "F3": "retention removes the oldest records, and only after their time",
     "F4": "compaction removes superseded records after their lag, and no others",
     "F5": "an acknowledged result stays true, whatever code is deployed later",
-    "F6": "tables behave like a dict, and a command that fails leaves no row, attribute, event or timer",
+    "F6": "tables behave like a dict, and a query or a command that fails leaves no row, attribute, event or timer",
     "F7": "a watch yields a current result, then later committed states up to the last, from replicas that may serve",
     "M14": "a change of members ends with the members that were asked for",
     "O1": "a stop that the signals allow costs no group its majority of running, caught-up replicas",

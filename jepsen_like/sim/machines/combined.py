@@ -1,18 +1,26 @@
 """The classes of combined plans. One state machine has timers, a handler and a history, and is split and migrated."""
 
 import asyncio
-from typing import ClassVar
+from typing import ClassVar, Literal, TypeAlias
 
-from jepsen_like.sim.machines.journals import Journals
+from jepsen_like.sim.machines.journals import ROLLED_BACK, Journals
 from jepsen_like.sim.machines.kv_v1 import raise_local_error
 from jepsen_like.sim.machines.library import with_surcharge
 from jepsen_like.sim.machines.topics import Records
-from raftlog import Context, Delivery, Event, command, handler, query
+from raftlog import Context, Delivery, Event, MachineError, command, handler, query
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC
 from raftlog.machine.division import Owns
+from raftlog.machine.tracking.state import level_of
 from statemachines.kv import KeyValue
 
 HANDLED = "handled-"
 """The prefix of the journals whose values go to the handler."""
+DraftEnding: TypeAlias = Literal["returns", "rejects", "crashes", "mistypes", "shares"]
+"""How a command ends after it has stored a draft. The last two leave a value that the commit must reject."""
+
+
+class DraftRejected(MachineError):
+    level: int
 
 
 class ReceiptDue(Event):
@@ -28,11 +36,13 @@ class BilledJournals(Journals, emits=[ReceiptDue]):
     """What each value of a journal costs. Deployments change this."""
     receipts: dict[str, list[tuple[str, str]]]
     fees: dict[str, list[int]]
+    drafts: dict[str, list[str]]
 
     def __init__(self) -> None:
         Journals.__init__(self)
         self.receipts = {}
         self.fees = {}
+        self.drafts = {}
 
     @command(shard_by="key")
     def charge(self, key: str) -> tuple[int, int]:
@@ -57,10 +67,46 @@ class BilledJournals(Journals, emits=[ReceiptDue]):
     def count_unhandled(self, key: str) -> int:
         return len(self.journals.get(key, ())) - len(self.receipts.get(key, ()))
 
+    @command(shard_by="key", errors=[DraftRejected])
+    def add_draft(self, context: Context, key: str, value: str, ending: DraftEnding) -> int:
+        """Store a draft, and then end as asked. Return the feature level."""
+        self.drafts.setdefault(key, []).append(value)
+        # An earlier level would keep these changes, which the other oracles forbid.
+        if ending != "returns" and context.level >= COMMANDS_ARE_ATOMIC:
+            self._append(context, key, ROLLED_BACK)
+            context.call_after(0, self.append_due, key, ROLLED_BACK, 0)
+            self._disorder(key)
+            if ending == "mistypes":
+                self.drafts[key].append(7)  # type: ignore[arg-type]
+            elif ending == "shares":
+                self.marks = self.drafts[key]
+        if ending == "rejects":
+            raise DraftRejected(context.level)
+        if ending == "crashes":
+            raise ZeroDivisionError("the draft ends with an undeclared error")
+        return context.level
+
+    @query(shard_by="key")
+    def read_drafts(self, key: str) -> tuple[list[str], int]:
+        """Return a key's drafts and the feature level. Also change the state, if that level undoes the changes."""
+        drafts = list(self.drafts.get(key, ()))
+        if level_of(self) >= COMMANDS_ARE_ATOMIC:
+            self._disorder(key)
+        return drafts, level_of(self)
+
     def keep_keys(self, owns: Owns) -> None:
         Journals.keep_keys(self, owns)
+        self.drafts = {key: drafts for key, drafts in self.drafts.items() if owns(key)}
         self.receipts = {key: receipts for key, receipts in self.receipts.items() if owns(key)}
         self.fees = {key: fees for key, fees in self.fees.items() if owns(key)}
+
+    def _disorder(self, key: str) -> None:
+        """Change a list, the order of a dict and an attribute, and release the key."""
+        drafts = self.drafts[key] = self.drafts.pop(key, [])
+        drafts.sort(reverse=True)
+        drafts[:1] = [ROLLED_BACK]
+        self.holders.pop(key, None)
+        self.drafts = dict(self.drafts)
 
     def _rows_between(self, start: str, stop: str) -> list[tuple[str, list[str]]]:
         return sorted(row for row in self.journals.items() if start <= row[0] < stop)

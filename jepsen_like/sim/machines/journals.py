@@ -9,7 +9,7 @@ NAME = "journals"
 EARLY = "too early"
 """The value that a timer appends if it runs before its time."""
 ROLLED_BACK = "rolled back"
-"""The value that a command of an atomic class appends before it fails."""
+"""The value that a query or a failing command appends, and which must be undone."""
 
 
 class Appended(Event):

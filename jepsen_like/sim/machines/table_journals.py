@@ -36,7 +36,7 @@ class WithFeeTable(TableJournals):
     fees: Annotated[Table[str, list[int]], ByKey]  # type: ignore[assignment]
 
     def _take_over(self, old: TableJournals) -> None:
-        assert self._state is not None, "an atomic class has annotated attributes"
+        assert self._state is not None, "a class with tables has annotated attributes"
         for name in self._state.names:
             setattr(self, name, getattr(old, name))
 

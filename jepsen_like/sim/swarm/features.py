@@ -15,6 +15,7 @@ FIRST_TABLES_SEED = 1_000_001_000
 FIRST_WITNESSES_SEED = 1_000_100_000
 FIRST_BLOCKING_SEED = 1_000_200_000
 FIRST_WATCHES_SEED = 1_000_600_000
+FIRST_ROLLBACKS_SEED = 1_001_000_000
 _CLIENTS = "jepsen_like.sim.node.clients"
 _KAFKA = "jepsen_like.sim.node.spread"
 
@@ -142,6 +143,12 @@ FEATURES = (
             "event/poll-at-fenced-replica",
         ),
         first_seed=FIRST_WATCHES_SEED,
+    ),
+    Feature(
+        "rollbacks",
+        "event/draft-undone",
+        gates=("event/draft-kept-at-old-level", "event/draft-undone-after-rise", "event/query-undone"),
+        first_seed=FIRST_ROLLBACKS_SEED,
     ),
 )
 

@@ -12,6 +12,7 @@ from typing import Literal
 
 from xxhash import xxh64_intdigest
 
+from jepsen_like.sim.machines.combined import BilledJournals
 from jepsen_like.sim.machines.journals import EARLY, NAME, ROLLED_BACK, Journals
 from jepsen_like.sim.node.clients.callers import Caller
 from jepsen_like.sim.node.group import SimGroup
@@ -35,6 +36,7 @@ class Write:
     due: Micros = 0
     """For a timer: the earliest time at which the value may appear."""
     outcome: Literal["failed", "unknown", "acknowledged"] = "failed"
+    """For a draft, `acknowledged` means that the value must stay, even if its command has raised."""
 
     @property
     def oracle(self) -> str:
@@ -46,6 +48,8 @@ class JournalHistory:
 
     def __init__(self) -> None:
         self.writes: dict[str, Write] = {}
+        self.drafts: list[Write] = []
+        """The commands that store a draft and may then fail, as they were sent. One client sends all that stay."""
         self.lengths: Counter[str] = Counter()
         """The greatest length that any client has seen of each journal."""
         self._seen: dict[tuple[str, int], tuple[str, Micros]] = {}
@@ -55,6 +59,18 @@ class JournalHistory:
         value = f"v{len(self.writes)}"
         self.writes[value] = Write(key, value, self.lengths[key], due)
         return self.writes[value]
+
+    def new_draft(self, key: str) -> Write:
+        self.drafts.append(Write(key, f"d{len(self.drafts)}", 0))
+        return self.drafts[-1]
+
+    def check_drafts(self, key: str, found: Sequence[str]) -> None:
+        """Check that a key has exactly the drafts that were not undone, in order, and perhaps the unknown ones."""
+        drafts = [draft for draft in self.drafts if draft.key == key]
+        unknown = {draft.value for draft in drafts if draft.outcome == "unknown"}
+        kept = [draft.value for draft in drafts if draft.outcome == "acknowledged"]
+        if [value for value in found if value not in unknown] != kept or len(set(found)) < len(found):
+            raise Violation("F6", f"{key} has the drafts {found}, and the model {kept}")
 
     def observe(self, key: str, place: int, value: str, now: Micros) -> None:
         """Check and record a value that a client has found at a place of a journal."""
@@ -104,6 +120,9 @@ class JournalHistory:
             if foreign := [key for key in (*state.journals, *state.holders) if not has_key(group, key)]:
                 raise Violation("G16", f"group {group.id} has {foreign}, which belong to other shards")
             journals |= state.journals
+            for key in sorted({draft.key for draft in self.drafts if has_key(group, draft.key)}):
+                assert isinstance(state, BilledJournals), "only combined plans have drafts"
+                self.check_drafts(key, state.drafts.get(key, []))
             for write in self.writes.values():
                 if write.key == ALL_SHARDS:
                     _check_write(write, state.marks, f"the marks of group {group.id}")

@@ -5,9 +5,10 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from typing import get_args
 
 from jepsen_like.faults import Partition
-from jepsen_like.sim.machines.combined import HANDLED
+from jepsen_like.sim.machines.combined import HANDLED, BilledJournals, DraftEnding, DraftRejected
 from jepsen_like.sim.machines.journals import Journals
 from jepsen_like.sim.machines.registry import CLASSES
 from jepsen_like.sim.node.clients.callers import Caller, call_repeatedly
@@ -27,7 +28,8 @@ from jepsen_like.sim.swarm.feature_plans import MAJORITY_CLIENT
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.entry import EntryKind, decode_commands
 from raftlog.core.ids import Micros
-from raftlog.machine.call_errors import CallFailed, CallUnknown
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC
+from raftlog.machine.call_errors import CallFailed, CallUnknown, MachineFault
 from raftlog.machine.seal import SEAL
 from raftlog.machine.state_machine import StateMachine
 from raftlog.transport.client.consistency import Level
@@ -52,7 +54,8 @@ class JournalWriters:
     """The `ClientWorkload` for `Journals`.
 
     Writers make few calls, except for a burst around each seal. The subscriber also holds all keys, and then only
-    renews its session. With the features in `_STEADY_KINDS`, the subscriber calls steadily too.
+    renews its session. With the features in `_STEADY_KINDS`, the subscriber calls steadily too. With
+    `rollbacks`, the first writer also sends commands that fail after their changes, and queries that change the state.
     """
 
     later: Sequence[Callable[[], StateMachine]] = ()
@@ -72,6 +75,8 @@ class JournalWriters:
         self._subscribers = JournalSubscribers(self.history, self._keys)
         self._repeatable: list[Write] = []
         """The writes with an idempotency key that no client is sending."""
+        self._levels: Counter[str] = Counter()
+        """The feature level at which the last draft of each key ran. The levels of shards rise separately."""
         self._is_deposing = False
         """Whether the steady reader waits, so that it still has its witnesses when its leader's state is stale."""
 
@@ -85,6 +90,9 @@ class JournalWriters:
         async with asyncio.TaskGroup() as tasks:
             if has_witnesses and caller.name == MAJORITY_CLIENT:
                 tasks.create_task(self._write_during_cuts(caller, tasks))
+            if world.plan.has_feature("rollbacks") and caller.name == "c1":
+                patient = caller.with_overtime("rollbacks")
+                tasks.create_task(call_repeatedly(patient, 3 * self._workload.rate, until, self._try_draft))
             if int(caller.name[1:]) > self._workload.clients:
                 if self._steady_kinds:
                     tasks.create_task(self._call_steadily(caller.with_overtime(*_STEADY_KINDS), until))
@@ -182,6 +190,49 @@ class JournalWriters:
         """Append a new value to a journal, and record the outcome."""
         await self._send(caller, self.history.new_write(key))
 
+    async def _try_draft(self, caller: Caller) -> None:
+        """Store a draft with a command that probably fails, and compare the key's drafts with the model."""
+        key, count = caller.random.choice(self._keys), caller.world.trace.count
+        with suppress(CallFailed, CallUnknown):
+            await self._send_draft(caller, key, caller.random.choice(get_args(DraftEnding)))
+            drafts, level = await caller.call(BilledJournals.read_drafts, key)
+            self.history.check_drafts(key, drafts)
+            if level >= COMMANDS_ARE_ATOMIC:
+                count("event/query-undone")
+
+    async def _send_draft(self, caller: Caller, key: str, ending: DraftEnding) -> None:
+        """Record whether the draft must stay. Before `COMMANDS_ARE_ATOMIC`, only a class with tables undoes it."""
+        draft, trace = self.history.new_draft(key), caller.world.trace
+        has_tables = caller.world.plan.has_feature("tables")
+        try:
+            level = await caller.call(BilledJournals.add_draft, key, draft.value, ending)
+        except CallUnknown:
+            # A failing command leaves nothing, unless it ran before an upgrade.
+            if ending == "returns" or self._levels[key] < COMMANDS_ARE_ATOMIC:
+                draft.outcome = "unknown"
+            raise
+        except DraftRejected as error:
+            self._levels[key] = error.level
+            is_undone = has_tables or error.level >= COMMANDS_ARE_ATOMIC
+        except MachineFault as fault:
+            is_undone = fault.rolled_back
+            if ending == "returns" or (
+                not is_undone and (has_tables or self._levels[key] >= COMMANDS_ARE_ATOMIC)
+            ):
+                raise Violation("F6", f"the draft {draft.value} ({ending}) ends with: {fault}") from None
+        else:
+            self._levels[key], is_undone = level, False
+            if ending != "returns" and level >= COMMANDS_ARE_ATOMIC:
+                raise Violation("F6", f"a commit has accepted the draft {draft.value} ({ending})")
+        if is_undone:
+            trace.count("event/draft-undone")
+            if trace.counts["event/draft-kept-at-old-level"]:
+                trace.count("event/draft-undone-after-rise")
+            return
+        draft.outcome = "acknowledged"
+        if ending in ("rejects", "crashes"):
+            trace.count("event/draft-kept-at-old-level")
+
     async def _send(self, caller: Caller, write: Write) -> None:
         async def append() -> None:
             length = await caller.call(Journals.append, write.key, write.value)
@@ -235,6 +286,10 @@ class JournalWriters:
         keys = reachable_keys(caller, self._keys)
         for key in caller.random.sample(keys, min(len(keys), 1)):
             await self.append(caller, key)
+            # An upgrade may end after the writers. Probes run concurrently, so their drafts must all be undone.
+            levels = (group.membership.versions.level for group in serving_groups(caller.world))
+            if caller.world.plan.has_feature("rollbacks") and min(levels) >= COMMANDS_ARE_ATOMIC:
+                await self._send_draft(caller, key, caller.random.choice(get_args(DraftEnding)[1:]))
         if caller.probed_host is None and self._repeatable:
             await self._send_once(caller, self._repeatable.pop(0))
         await self._read_each(caller, keys)

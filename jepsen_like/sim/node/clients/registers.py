@@ -17,6 +17,7 @@ from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Workload
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.entry import EntryKind
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC
 from raftlog.machine.call_errors import CallError, CallFailed, CallUnknown, MachineFault
 from raftlog.transport.client.consistency import Level
 from statemachines.kv import KeyValue, Mismatch, Versioned
@@ -141,13 +142,20 @@ class Registers:
         self._counts.add(count)
 
     async def _call_failing(self, caller: Caller, key: str, way: Way) -> None:
-        """Call a command that writes and then raises. The write must persist on every replica."""
-        value = self._new_value(key)
+        """Call a command that writes and then raises. The write must be undone, or persist at an earlier level."""
+        value, first_level = self._new_value(key), caller.group.membership.versions.level
+        if first_level >= COMMANDS_ARE_ATOMIC:
+            self._rejected_values.add(value)
         self.history.invoke(caller.name, "write", _text(value), time=caller.nanos, key=key)
         try:
             await caller.call(Store.stumble, key, value, way)
-        except MachineFault:
-            self.history.ok(caller.name, time=caller.nanos)
+        except MachineFault as fault:
+            if first_level >= COMMANDS_ARE_ATOMIC:
+                self.history.fail(caller.name, time=caller.nanos, error=str(fault))
+            elif caller.group.membership.versions.level < COMMANDS_ARE_ATOMIC:
+                self.history.ok(caller.name, time=caller.nanos)
+            else:  # the level has risen during the call
+                self.history.info(caller.name, time=caller.nanos, error=str(fault))
             caller.world.effects.count(f"broke-{way}")
         except CallError as error:
             self._record_error(caller, error, value)

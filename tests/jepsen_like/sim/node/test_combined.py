@@ -16,6 +16,7 @@ from jepsen_like.sim.swarm import FIRST_COMBINED_SEED, draw, features
 from jepsen_like.sim.swarm.combined import generate_combined_plan
 from jepsen_like.sim.swarm.features import (
     FEATURES,
+    FIRST_ROLLBACKS_SEED,
     FIRST_TABLES_SEED,
     FIRST_WATCHES_SEED,
     choose_features,
@@ -26,6 +27,8 @@ from raftlog import Context
 from raftlog.client.engine import blocking_attempts
 from raftlog.machine.builtin.outbox import Outbox
 from raftlog.machine.result import Kind, Result
+from raftlog.machine.tracking.commit import Commit
+from raftlog.machine.tracking.undo_log import UndoLog
 from statemachines.kv.history import History
 from statemachines.topics.compaction import Compactor
 from statemachines.topics.partition import Partition
@@ -56,7 +59,7 @@ def test_a_saved_plan_keeps_its_features(first: int, span: int) -> None:
 
 
 def test_later_seeds_combine_tables_with_everything_except_history() -> None:
-    chosen = [{each.name for each in choose_features(FIRST_WATCHES_SEED + number)} for number in range(500)]
+    chosen = [{each.name for each in choose_features(FIRST_ROLLBACKS_SEED + number)} for number in range(500)]
     counts = Counter(name for names in chosen if "tables" in names for name in names)
     assert {each.name for each in FEATURES} - counts.keys() == {"history"}
     assert min(counts.values()) >= 10
@@ -152,6 +155,15 @@ def test_watches_outlive_the_faults_of_combined_seeds(seed: int) -> None:
 
 
 @pytest.mark.slow
+def test_failed_commands_keep_their_changes_only_until_the_level_rises() -> None:
+    result = run(plan_with("upgrades", "rollbacks"))
+    assert result.outcome == "passed", result.problem
+    assert {"event/draft-kept-at-old-level", "event/draft-undone-after-rise", "event/query-undone"} <= set(
+        result.coverage
+    )
+
+
+@pytest.mark.slow
 def test_a_client_discards_the_witnessed_read_of_a_deposed_shard_leader() -> None:
     result = run(deposed_leader_plan(shards=2))
     assert result.outcome == "passed", result.problem
@@ -182,6 +194,9 @@ def test_a_run_with_damaged_and_restored_tables_can_be_repeated() -> None:
         ("compaction", "F4", Compactor, "_keeps", lambda *_: False),
         ("blocking", "G14", blocking_attempts, "result_in", lambda *_: Result(Kind.OK, b"\x90")),
         ("tables", "F6", Context, "begin_again", lambda *_: None),
+        ("rollbacks", "F6", Context, "begin_again", lambda *_: None),
+        ("rollbacks", "F6", UndoLog, "undo", lambda self, mark=0: self.writes.clear()),
+        ("rollbacks", "F6", Commit, "count_references", lambda *_: None),
     ],
 )
 def test_a_workload_finds_a_bug_in_its_feature(monkeypatch, feature, oracle, owner, method, broken) -> None:
