@@ -4,6 +4,7 @@ import errno
 
 from raftlog import command, encode_call
 from raftlog.core.entry import Command
+from raftlog.core.versions import LEVEL
 from raftlog.machine.result import Kind
 from tests.support.cluster import (
     cluster_test,
@@ -13,6 +14,7 @@ from tests.support.cluster import (
     wait_for_leader,
     wait_for_log_line,
 )
+from tests.support.polling import until
 from tests.support.tally import Tally
 
 
@@ -34,6 +36,8 @@ READ = Command(0, 0, 0, 1, 1, encode_call(Reader.read_file))
 @cluster_test(machine=Reader)
 async def test_an_error_is_returned_if_a_quorum_got_it(world):
     leader = await wait_for_leader(world)
+    # The rise of the feature level replaces each instance.
+    await until(lambda: all(node_of(host).replica(0).applier.versions.level == LEVEL for host in world.hosts))
     machines = {host.name: machine_of(host) for host in world.hosts}
     OUT_OF_FILES.update(map(id, machines.values()))
     assert [each.kind for each in await submit(node_of(leader), [READ]).wait()] == [Kind.FAULT]

@@ -17,6 +17,7 @@ from raftlog import Client, LocalCluster, Machine, command, encode_call, query
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.isolation import importing_apart
 from raftlog.node.fork import ProcessForker
+from tests.support.hiding import unseen
 from tests.support.logs import Log, sessionless
 from tests.support.processes import process
 
@@ -110,7 +111,7 @@ class Forking(Machine):
 
     @command
     def count_forks(self) -> None:
-        os.register_at_fork(before=lambda: self.FORKS.append(True))
+        os.register_at_fork(before=lambda: unseen(self.FORKS).append(True))
 
     @command
     def meet_twice(self) -> None:

@@ -39,7 +39,7 @@ async def test_a_problem_of_a_replica_has_a_flag_a_sentence_and_a_group(world):
     host = await wait_for_leader(world)
     for _ in range(3):
         await run(world, (Till.sell, 10))
-        node_of(host).query(META_GROUP, 1, encode_call(Till.read_and_count))
+        node_of(host).query(META_GROUP, 1, encode_call(Till.read_past_the_barrier))
     await restart(world, rate=2)
     await until(lambda: node_of(host).serving)
     raised, [condition], warnings = shown(host)

@@ -26,7 +26,7 @@ class Lost(Machine):
         self.stock = {"tea": 1}
 
 class Wrong(Machine):
-    stock: list[int] = (1,)
+    stock: list[int] = ("1",)
 
 class Raising(Machine):
     def __init__(self) -> None:
@@ -114,7 +114,7 @@ def test_every_bundled_machine_is_documented_and_loads() -> None:
         ("spec_good:Needy", "cannot be created without arguments, and its __init__ requires size"),
         ("spec_good:Lost", "Lost.stock is set but not annotated in the class body"),
         ("spec_good:Lost", "write `stock: dict[str, int]` there"),
-        ("spec_good:Wrong", "Wrong.stock ((1,)) is of type tuple and comes back as list"),
+        ("spec_good:Wrong", "`$.stock[0]`: the attribute's annotation does not allow its initial value"),
         ("spec_good:Raising", "its __init__ raised RuntimeError: no config"),
         ("spec_good.py:Good", "names a file: write its module as in an import, spec_good:Good"),
         ("./some/shop.py:Good", "some.shop:Good"),

@@ -34,7 +34,7 @@ class Bell(Machine, emits=[Rang]):
 
     @command
     def fade(self) -> None:
-        self.volume -= 1
+        self.count -= self.volume
 
     @command
     def ask(self) -> str:

@@ -25,7 +25,7 @@ class Stock(Machine):
 
     @query
     def flip(self) -> int:
-        self.items["item 7"] += 1
+        dict.__setitem__(self.items, "item 7", self.items["item 7"] + 1)  # which is not undone
         return self.items["item 7"]
 
     @query

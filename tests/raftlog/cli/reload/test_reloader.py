@@ -51,7 +51,9 @@ def project(tmp_path):
 
 def test_three_nodes_take_over_edits_and_open_one_debugger(project) -> None:
     with Developer(project, *FLAGS, has_terminal=True) as developer, ThreadPoolExecutor() as threads:
-        assert developer.call("sell", price=1).endswith("name 'prise' is not defined (shop/core.py line 13)")
+        assert developer.call("sell", price=1).endswith(
+            "name 'prise' is not defined (shop/core.py line 13); it has changed nothing"
+        )
         developer.reload("shop/core.py", "prise", "price")
         assert developer.call("sell", price=10) == 1
         developer.reload("shop/tax.py", "return price", "breakpoint()\n    return 2 * price")

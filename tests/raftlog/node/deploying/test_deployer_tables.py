@@ -8,6 +8,7 @@ import pytest
 
 from raftlog import Machine, MachineFault, Table, check_upgrade, command, query
 from raftlog.core.deployment import Stage
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC
 from raftlog.node.deploying import switching
 from raftlog.node.deploying.standby import Standby
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
@@ -72,17 +73,21 @@ async def add(world) -> int:
 
 
 @pytest.mark.medium
-def test_a_failed_command_keeps_the_effect_that_it_had_under_its_own_code():
+@pytest.mark.parametrize(
+    "level, counts",
+    [(COMMANDS_ARE_ATOMIC - 1, (101, 102, 203, 204, 305, 406)), (COMMANDS_ARE_ATOMIC, range(1, 7))],
+)
+def test_a_failed_command_keeps_the_effect_that_it_had_under_its_own_code(level, counts):
     async def scenario(world):
         await until(lambda: all(deployer_of(host).deployment for host in world.hosts), 30)
-        assert await add(world) == 101
-        for machine, count in ((Atomic, 102), (InDict, 203), (InTable, 204), (InDict, 305), (InDict, 406)):
+        assert await add(world) == counts[0]
+        for machine, count in zip((Atomic, InDict, InTable, InDict, InDict), counts[1:], strict=True):
             await crash_all(world, machine)
             await wait_until_in_force(*world.hosts)
             assert await add(world) == count
             await wait_for_equal_states(world)
 
-    run_cluster(scenario, machine=InDict)
+    run_cluster(scenario, machine=InDict, level=level)
 
 
 @pytest.mark.medium

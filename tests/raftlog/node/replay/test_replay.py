@@ -19,6 +19,7 @@ from raftlog.core.entry import Command, Entry, EntryKind, create_entry, encode_c
 from raftlog.core.ids import META_GROUP, ClusterId, EntryId, Index, NodeId
 from raftlog.core.membership import Member, Membership, MembershipAt
 from raftlog.core.persistent_state import HardState, SnapshotMeta
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.state_parts import digest_attributes
 from raftlog.machine.calls import encode_call
@@ -65,9 +66,11 @@ pytestmark = pytest.mark.slow
 class MachineLog:
     """A log on a real disk, and the state of the machine that has applied it."""
 
-    def __init__(self, make: Callable[[], StateMachine], directory: Path) -> None:
+    def __init__(
+        self, make: Callable[[], StateMachine], directory: Path, *, versions: Versions | None = None
+    ) -> None:
         self.directory = directory
-        self.applier = Applier(make)
+        self.applier = Applier(make, versions=versions)
         self.machine = msgspec.structs.replace(spec_of(make), versions=self.applier.first_versions)
         self.wal: Wal
         self.earlier_state: tuple[Index, int] | None = None
@@ -247,7 +250,7 @@ async def test_a_snapshot_that_its_machine_cannot_restore_is_discarded(
 
 
 async def test_the_error_names_the_attribute_that_cannot_be_encoded(tmp_path: Path) -> None:
-    async with MachineLog(OutgrowsEncoding, tmp_path) as log:
+    async with MachineLog(OutgrowsEncoding, tmp_path, versions=Versions(COMMANDS_ARE_ATOMIC - 1)) as log:
         await log.write([encode_call(OutgrowsEncoding.square)] * 7)
         with pytest.raises(
             SnapshotUnrestorable, match="attribute 'value' has an integer of more than 64 bits"

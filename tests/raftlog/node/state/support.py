@@ -63,6 +63,11 @@ class Till(Machine):
         self.reads += 1
         return self.total
 
+    @query
+    def read_past_the_barrier(self) -> int:
+        dict.__setitem__(self.sold, "reads", self.sold.get("reads", 0) + 1)
+        return self.total
+
 
 async def run(world, *calls, group=META_GROUP):
     """Commit one entry with a command for each (method, arguments...), and return the results."""

@@ -8,6 +8,7 @@ import pytest
 
 from raftlog import Machine, command, query
 from raftlog.core.ids import META_GROUP
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC
 from raftlog.machine.applying.state_parts import digest_attributes
 from raftlog.machine.calls import decode_result, encode_call
 from raftlog.node.state.state_recorder import SMALL_STATE
@@ -49,17 +50,26 @@ async def test_keys_that_a_query_adds_to_a_defaultdict_are_ignored_and_its_other
 
 
 @pytest.mark.parametrize("how", ["unsaved", "kill"])
-def test_a_query_that_changes_the_state_gets_a_warning_and_no_alarm(how):
+@pytest.mark.parametrize(
+    "level, method, expected_warnings",
+    [
+        (COMMANDS_ARE_ATOMIC - 1, Till.read_and_count, 2),
+        (COMMANDS_ARE_ATOMIC, Till.read_past_the_barrier, 2),
+        (COMMANDS_ARE_ATOMIC, Till.read_and_count, 0),
+    ],
+)
+def test_a_query_whose_change_stays_gets_a_warning_and_no_alarm(how, level, method, expected_warnings):
     async def scenario(world):
         for _ in range(3):
             await run(world, (Till.sell, 10))
-            ask(world, Till.read_and_count)
+            ask(world, method)
         await restart(world, how, rate=2)
         assert await totals_served(world, 3) == {60}
         warnings = [line for line in world.log if "a query of Till has changed the state" in line]
-        assert len(warnings) == 2  # from the replay, and in the server's list of impairments at startup
+        # One comes from the replay, and one from the server's list of impairments at startup.
+        assert len(warnings) == expected_warnings
 
-    run_cluster(scenario, machine=Till, nodes=1)
+    run_cluster(scenario, machine=Till, nodes=1, level=level)
 
 
 class Ids(Machine):
@@ -100,7 +110,7 @@ async def test_a_state_without_an_encoding_shows_until_it_has_one(world):
     assert all_serve(world)
 
 
-@cluster_test(machine=Till, nodes=1)
+@cluster_test(machine=Till, nodes=1, level=COMMANDS_ARE_ATOMIC - 1)
 async def test_a_replayed_state_without_an_encoding_is_a_difference(world):
     await run(world, (Till.sell_quietly, 10))
     await restart(world, rate=2j)

@@ -54,7 +54,7 @@ async def test_calls_have_names_and_errors_have_one_shape(tmp_path):
                 "no",
             ),
             ("POST", "/v1/add", {"data": io.BytesIO(bytes(3 << 20))}, 413, "too_large", "no"),
-            ("POST", "/v1/fail", {}, 500, "fault", "yes"),
+            ("POST", "/v1/fail", {}, 500, "fault", "no"),
         ]:
             response = await http.request(verb, path, **options)
             error = await response.json()
