@@ -21,7 +21,7 @@ from bench.command import (
     scratch_directory,
     table,
 )
-from bench.workload import STANDARD, Span
+from bench.workload import Callers, Span
 
 _HERE = pathlib.Path(__file__).parent
 _CLASSES = {"a class with a dict": "ordinary:Values", "kv": "kv"}
@@ -62,8 +62,7 @@ def _compare_writers(
             )
             for source in (_HERE.parent, checkout)
         ]
-        load = next(each for each in STANDARD if each.name == "64 writers")
-        [comparison] = uvloop.run(compare(clusters, [load], rounds, Span(warm=0.15, seconds=0.5)))
+        [comparison] = uvloop.run(compare(clusters, [Callers(64)], rounds, Span(warm=0.15, seconds=0.5)))
     return comparison
 
 

@@ -19,7 +19,7 @@ class Kind(IntEnum):
     FAULT = 2
     """The state machine raised an undeclared exception, equally on all replicas.
 
-    The command's earlier changes remain, except in an atomic class or an `SqlMachine`, which roll back.
+    The command's changes are rolled back, except in a state that a class saves with its own code, and in old logs.
 
     Nodes also use this kind when a command's result is too large to send. The body is then an encoded `Refusal`.
     """

@@ -178,10 +178,6 @@ class StateAccess:
         """Return the rows and bytes of each table."""
         return {}
 
-    def encoded_sizes(self) -> dict[str, int]:
-        """Return the bytes of each attribute that a call must decode to use it."""
-        return {}
-
     def digested_size(self, estimate: int) -> int:
         """Return the bytes that a digest reads, given an estimate of the whole state's encoded size."""
         return estimate

@@ -128,15 +128,12 @@ class AtomicAccess(StateAccess):
     def table_sizes(self) -> dict[str, tuple[int, int]]:
         return {name: (table.rows.count, table.rows.size) for name, table in self._store.tables.items()}
 
-    def encoded_sizes(self) -> dict[str, int]:
-        return {name: len(data) for name, data in self._store.attributes.copy().items()}
-
     def digested_size(self, estimate: int) -> int:
         return self._attribute_bytes(estimate)  # each table has a running digest
 
     def _attribute_bytes(self, estimate: int) -> int:
         if self._store.has_attributes:
-            return sum(self.encoded_sizes().values())
+            return sum(map(len, self._store.attributes.copy().values()))
         return (
             min(estimate, sum(map(estimate_size, self._live().values()))) if self._store.tables else estimate
         )
