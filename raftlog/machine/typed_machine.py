@@ -270,7 +270,11 @@ class Machine(StateMachine):
     def apply(self, command: bytes, context: Context) -> Result:
         """Decode a command, run its method as a transaction, and encode the return value or the declared error."""
         if self._raftlog_plan is not None and (state := idle_state(self, context.level)) is not None:
-            return state.apply(self, Machine.apply, command, context)
+            return state.apply(self, Machine._raftlog_apply, command, context)
+        return self._raftlog_apply(command, context)
+
+    def _raftlog_apply(self, command: bytes, context: Context) -> Result:
+        """Do the work of `apply`, without beginning a transaction."""
         table = self._commands
         try:
             call = table.decode(command)
@@ -295,7 +299,9 @@ class Machine(StateMachine):
     ) -> None:
         """Apply a batch of commands. This inlines `apply`, as a call per command would cost a fifth of the time."""
         if self._raftlog_plan is not None and (state := idle_state(self, context.level)) is not None:
-            state.apply_run(self, commands, context, results, end)
+            apply = type(self).apply
+            apply = Machine._raftlog_apply if apply is Machine.apply else apply
+            state.apply_run(self, apply, commands, context, results, end)
             return
         if type(self).apply is not Machine.apply:
             super().apply_run(commands, context, results, end)

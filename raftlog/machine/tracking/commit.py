@@ -11,7 +11,7 @@ from sortedcontainers import SortedList
 from raftlog.machine.tracking.adoption import Adoption, Guard, StoredNodes
 from raftlog.machine.tracking.container_trackers import Change, NodeTracker
 from raftlog.machine.tracking.containers import Tracked, plain_class
-from raftlog.machine.tracking.trackers import Tracker, Unstorable
+from raftlog.machine.tracking.trackers import Unstorable
 from raftlog.machine.tracking.undo_log import Write
 from raftlog.machine.tracking.value_tree import form_of, places_of
 from raftlog.machine.values.object_fields import SCALAR_TYPES
@@ -34,22 +34,6 @@ class Commit(Adoption):
         self.changes: dict[int, tuple[Any, NodeTracker, Change]] = {}
         """Each node that the command has written, by id."""
         self._counts: dict[int, int] = {}
-
-    def has_only_plain_writes(self, helpers: NodeTracker, written: set[Tracker] | None) -> bool:
-        """Return whether no write in the log needs the steps below. Add the trackers of its nodes to `written`."""
-        nodes = self.nodes
-        for write in self.log.writes:
-            if isinstance(node := write[1], Tracked):
-                tracker, guard = node._tracker, node._guard
-            elif id(node) in nodes.objects:
-                tracker, guard = nodes.tracker_of(node), nodes.guard_of(node)
-            else:
-                tracker, guard = helpers, None
-            if guard is not None or not tracker.is_plain_write(write, self):
-                return False
-            if written is not None:
-                written.add(tracker)
-        return True
 
     def collect(self, writes: Sequence[Write], helpers: NodeTracker) -> None:
         """Sum up these writes by node. `helpers` tracks the objects that are not listed, those of a ready-made base."""
@@ -142,7 +126,7 @@ class Commit(Adoption):
             self.guard = None
 
     def finish(self) -> None:
-        """Stop tracking the nodes that have left the state, and empty the log. Nothing can fail any more."""
+        """Stop tracking the nodes that have left the state. Nothing can fail any more."""
         for node in self.gone.values():
             if isinstance(node, Tracked):
                 if node._log is self.log and node._tracker.is_exclusive:
@@ -151,9 +135,7 @@ class Commit(Adoption):
                 self.nodes.remove(node)
         for node in self.stale_orders:
             node._order = None
-        self.log.writes.clear()
-        if self.gone or self.stale_orders:
-            self.gone, self.stale_orders = {}, []
+        self.gone, self.stale_orders = {}, []
 
     def written_keys(self, container: Any) -> list[Any]:
         """Return the keys or members that the command has added to a container, or given another value."""

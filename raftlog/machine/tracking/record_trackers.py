@@ -207,7 +207,7 @@ class RecordTracker(NodeTracker):
             return is_same(vars(write[1]), write[3])
         if self._has_hook or write[0] is undo_attribute:
             return False
-        for tracker, old, new in zip(self.parts, write[2], self.read(write[1]), strict=False):
+        for tracker, old, new in zip(self.parts, write[2], self.read(write[1])):  # noqa: B905 - a keyword is slow
             if old is not new and not tracker.is_plain_change(old, new, adoption):
                 return False
         return True

@@ -5,6 +5,7 @@ import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
+from operator import is_
 from types import FrameType
 from typing import Any, Final, Protocol, TypeVar
 
@@ -15,6 +16,7 @@ from raftlog.machine.rollback import mark_rolled_back
 from raftlog.machine.shard_key import ShardNumbers
 from raftlog.machine.tracking.adoption import StoredNodes
 from raftlog.machine.tracking.commit import Commit
+from raftlog.machine.tracking.containers import Tracked
 from raftlog.machine.tracking.new_values import NewValues
 from raftlog.machine.tracking.plan import Plan
 from raftlog.machine.tracking.tracker_builder import prototype_of, why_untrackable
@@ -99,6 +101,10 @@ class TrackedState:
         typed = {name: self.plan.tracker_for(name, like) for name, like in self._prototypes.items()}
         return self.plan.base_trackers | typed
 
+    @cached_property
+    def _unkeyed_trackers(self) -> dict[str, Any]:
+        return {name: tracker for name, tracker in self._trackers.items() if name not in self.plan.keyed}
+
     # -- calls
 
     def is_in_call(self) -> bool:
@@ -125,10 +131,16 @@ class TrackedState:
             self._call, running.state, context._atomic_machine = None, outer, outer_machine
 
     def apply_run(
-        self, machine: Any, commands: Sequence[Command], context: CallContext, results: list[Result], end: int
+        self,
+        machine: Any,
+        apply: Callable[..., Result],
+        commands: Sequence[Command],
+        context: CallContext,
+        results: list[Result],
+        end: int,
     ) -> None:
         """Do the work of `StateMachine.apply_run`, with a transaction for each command."""
-        outer, apply = self._begin(machine, context._shard, is_query=False), type(machine).apply
+        outer = self._begin(machine, context._shard, is_query=False)
         outer_machine, context._atomic_machine = context._atomic_machine, machine
         try:
             for context.ordinal in range(len(results), end):
@@ -197,23 +209,26 @@ class TrackedState:
         """Open a call that the caller's frame runs, and return the state whose call this thread was running."""
         if self._call is not None:
             self.end_query(machine)
-        if (before := self._members) is None or self.log.writes or not is_same(self._read(machine), before):
+        before, members = self._members, self._read(machine)
+        is_kept = (
+            before is not None
+            and len(members) == len(before)
+            and all(map(is_, members.values(), before.values()))
+        )
+        if not is_kept or self.log.writes:
             self.settle(machine)
         outer = running.state
         self._is_query, self._shard, self._call, running.state = is_query, shard, sys._getframe(1), self
         return None if outer is self else outer
 
-    def prepare(self, machine: Any) -> Commit:
+    def prepare(self, machine: Any) -> None:
         """Check and adopt what the running command has written. It can still be rolled back. Raises TypeError."""
-        if self._commit is not None:
-            return self._commit
-        if self._new_values is not None:
-            self._end_savepoints()
+        if self._commit is None:
+            self._commit = self._plain_commit if self._is_plain(self._read(machine)) else self._check(machine)
+
+    def _check(self, machine: Any) -> Commit:
         members, before = self._read(machine), self._members
         assert before is not None, "a call begins with an adopted state"
-        if self._is_plain(members, before):
-            self._commit = self._plain_commit
-            return self._commit
         commit = self._commit = Commit(self.nodes)
         self._plain_commit = Commit(self.nodes)
         trackers, hints = self._trackers, self.plan.hints
@@ -240,30 +255,46 @@ class TrackedState:
             commit.check_changes(roots)
         return commit
 
-    def _is_plain(self, members: dict[str, Any], before: dict[str, Any]) -> bool:
+    def _is_plain(self, members: dict[str, Any]) -> bool:
         """Return whether a command has only stored immutable values that fit as they are, as most commands do."""
-        commit = self._plain_commit
+        if self._new_values is not None:
+            self._end_savepoints()
+        before: Any = self._members
+        commit, written = self._plain_commit, self._written
         if len(members) != len(before):
             return False
         for name, value in members.items():
-            if value is not (old := before.get(name, ABSENT)):
-                tracker = self._trackers.get(name)
-                if (
-                    tracker is None
-                    or name in self.plan.keyed
-                    or not tracker.is_plain_change(old, value, commit)
-                ):
+            if name not in before:
+                return False
+            if value is not before[name]:
+                tracker = self._unkeyed_trackers.get(name)
+                if tracker is None or not tracker.is_plain_change(before[name], value, commit):
                     return False
-        if self._shard is not None and self._has_foreign_write(self._shard, members):
-            return False
-        return commit.has_only_plain_writes(self.plan.helpers, self._written)
+        for write in self.log.writes:
+            if isinstance(node := write[1], Tracked):
+                tracker, guard = node._tracker, node._guard
+            elif id(node) in self.nodes.objects:
+                tracker, guard = self.nodes.tracker_of(node), self.nodes.guard_of(node)
+            else:
+                tracker, guard = self.plan.helpers, None
+            if guard is not None or not tracker.is_plain_write(write, commit):
+                return False
+            if written is not None:
+                written.add(tracker)
+        return self._shard is None or not self._has_foreign_write(self._shard, members)
 
     def _finish(self, machine: Any) -> None:
-        commit, members = self.prepare(machine), self._read(machine).copy()
+        members = self._read(machine)
+        if (commit := self._commit) is None:
+            commit = self._plain_commit
+            if not self._is_plain(members):
+                commit, members = self._check(machine), self._read(machine)
         if self._written is not None:
             self._raise_versions(self._written, members, commit)
-        commit.finish()
-        self._members, self._commit = members, None
+        if commit.gone or commit.stale_orders:
+            commit.finish()
+        self.log.writes.clear()
+        self._members, self._commit = members.copy(), None
 
     def _end_savepoints(self) -> None:
         if self._new_values is not None:

@@ -167,20 +167,25 @@ class LeafTracker(Tracker):
         self._takes_str = str in classes
         self._takes_datetime = datetime in classes
 
-    def adopt(self, value: Any, adoption: Adoption) -> Any:
-        cls = type(value)
-        if cls is int:
-            if self._takes_int and -(2**63) <= value < 2**64:
-                return value
-        elif cls is str:
-            if self._takes_str and value.isascii():
-                return value
+    def is_plain_change(self, old: Any, new: Any, adoption: Adoption | None) -> bool:
+        """Without `adoption`, accept only the values that need no encoding to tell."""
+        if (cls := type(new)) is str:
+            if self._takes_str and (new.isascii() or new.isprintable()):  # a lone surrogate is neither
+                return True
+        elif cls is int:
+            if self._takes_int and -(2**63) <= new < 2**64:
+                return True
         elif cls in self._exact:
+            return True
+        elif cls is datetime and self._takes_datetime and not new.fold:
+            if new.tzinfo is UTC or new.tzinfo is None:
+                return True
+        return adoption is not None and super().is_plain_change(old, new, adoption)
+
+    def adopt(self, value: Any, adoption: Adoption) -> Any:
+        if self.is_plain_change(ABSENT, value, None):
             return value
-        elif cls is datetime and self._takes_datetime and not value.fold:
-            if value.tzinfo is UTC or value.tzinfo is None:
-                return value
-        converted = self.convert(value, adoption)
+        cls, converted = type(value), self.convert(value, adoption)
         if isinstance(value, datetime | time):
             check_zone(value, converted)
         return value if cls is type(converted) and cls in (int, str, bool) else converted
