@@ -34,7 +34,7 @@ LEVEL = 12
   accepts binary keys.
 - Level 11: `JUDGES_FINAL_STATE`, `STORES_WHOLE_ROWS`, `KEEPS_REBUILT_TABLES` and `NAMES_ENVIRONMENT`.
   Change data capture covers `raise(fail)` in cascades, and `before` triggers that change their own row.
-- Level 12: `COMMANDS_ARE_ATOMIC` and `CHECKS_SHARD_KEYS`.
+- Level 12: `COMMANDS_ARE_ATOMIC`, `CHECKS_SHARD_KEYS`, `SANDBOXES_COMMANDS`, `LOGS_SECRETS` and `DIGESTS_WRITES`.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.
@@ -156,6 +156,12 @@ COMMANDS_ARE_ATOMIC = 12
 """The first level at which every call is a transaction, and a command may leave only what a restore brings back."""
 CHECKS_SHARD_KEYS = 12
 """The first level at which a shard's state has its numbers, and a command fails if it stores another shard's key."""
+SANDBOXES_COMMANDS = 12
+"""The first level at which a command's clocks and randomness come from the log, and its side effects are rejected."""
+LOGS_SECRETS = 12
+"""The first level at which leaders log the secret bytes behind random values, and nodes share a secret hash seed."""
+DIGESTS_WRITES = 12
+"""The first level at which the running digest covers what each command has written."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):

@@ -86,6 +86,7 @@ class Context:
         "_bind",
         "_outlet",
         "_random",
+        "_secret",
         "_seeded_for",
         "_session",
         "_shard",
@@ -154,6 +155,8 @@ class Context:
         """The instance whose transaction has received this context, while that transaction runs."""
         self._shard: ShardNumbers | None = None
         """The shard whose keys the command may store. None without shards, and below `CHECKS_SHARD_KEYS`."""
+        self._secret = b""
+        """The random bytes that a leader has logged last, from which the sandbox derives its random values."""
         self.emitted: list[AnyEvent] = []
         """The events emitted through this context, if it was created without an `outlet`."""
         self.timer_changes: list[TimerChange] = []
