@@ -57,7 +57,7 @@ from raftlog.server import BadMachine, load_machine
 from raftlog.server.machine_loader import check_servable
 from raftlog.util.annotations import signature_of
 from raftlog.util.clock import keep_time_running
-from raftlog.util.first_run import EFFECT_WARNING, OUTPUT_FILE, OUTPUT_VARIABLE
+from raftlog.util.first_run import OUTPUT_FILE, OUTPUT_VARIABLE
 
 T = TypeVar("T")
 Side: TypeAlias = str | Sequence[str]

@@ -89,7 +89,7 @@ class MonitoredMachine(MachineWrapper):
 
     def _report_exception(self, call_name: str, error: BaseException) -> None:
         if isinstance(error, Unsealed):
-            self._report(Violation("sealed", f"{call_name}: {error.in_command}"))
+            self._report(Violation("sealed", f"{call_name}: {error}"))
         elif isinstance(error, OutsideEffect):
             self._report(Violation("sealed", f"{call_name}: {error}"))
         elif isinstance(error, CommandTimeout):
@@ -121,7 +121,7 @@ class MonitoredMachine(MachineWrapper):
             if isinstance(error, CommandTimeout):
                 self._report(Violation("slow", f"the query {name} {error}: {SLOW_ADVICE}"))
             elif isinstance(error, Unsealed):
-                self._report(Violation("sealed", f"{name}: {error.in_command}"))
+                self._report(Violation("sealed", f"{name}: {error}"))
             elif not self._allow_faults:
                 self._report(Violation("fault", f"the query {name} raised {describe(error)}"))
             raise

@@ -438,7 +438,7 @@ class Audit:
         if detector.effect:
             self._report("sealed", f"{command_text}: {detector.effect}")
         elif isinstance(error, OutsideEffect):
-            self._report("sealed", f"{command_text}: {error.in_command or error}")
+            self._report("sealed", f"{command_text}: {error}")
         elif isinstance(error, CommandTimeout):
             self._report("slow", f"{command_text} {error}: {SLOW_ADVICE}", error)
             raise error  # a replay would not end, either

@@ -22,6 +22,7 @@ from raftlog.machine.division import attributes_marked
 from raftlog.machine.method import Call
 from raftlog.machine.protocols import ReadsLogClock
 from raftlog.machine.result import Kind, Result
+from raftlog.machine.sandbox.calls import in_sandbox
 from raftlog.machine.saving.marks import Copied
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.shard_key import NotShardable, shard_of_entry, shard_of_key
@@ -158,15 +159,11 @@ class ShadowShards:
         results = []
         for child in children:
             try:
-                results.append(
-                    child.run_isolated(
-                        run_with_final_check,
-                        child.machine,
-                        getattr(child.machine, name),
-                        *others,
-                        _detached(context),
-                    )
+                own = _detached(context)
+                call = partial(
+                    run_with_final_check, child.machine, getattr(child.machine, name), *others, own
                 )
+                results.append(child.run_isolated(in_sandbox, self._class, own, call))
             except USER_ERRORS:
                 results.append(_FAULT)
         return results
@@ -265,7 +262,7 @@ def _detached(context: Context) -> Context:
         level=context.level,
         left_out=context.left_out,
     )
-    copy.by_own_node = context.by_own_node
+    copy.by_own_node, copy._secret = context.by_own_node, context._secret
     # The children must reject the keys that the undivided state rejects, and no others, or later results would differ.
     copy._shard = context._shard
     return copy

@@ -85,7 +85,9 @@ class Context:
         "_atomic_machine",
         "_bind",
         "_outlet",
+        "_progress",
         "_random",
+        "_requires_secret",
         "_secret",
         "_seeded_for",
         "_session",
@@ -157,6 +159,10 @@ class Context:
         """The shard whose keys the command may store. None without shards, and below `CHECKS_SHARD_KEYS`."""
         self._secret = b""
         """The random bytes that a leader has logged last, from which the sandbox derives its random values."""
+        self._requires_secret = False
+        """Whether the log is a real cluster's, in which random values must not be guessed."""
+        self._progress: Any = None
+        """What the running command has drawn in the sandbox."""
         self.emitted: list[AnyEvent] = []
         """The events emitted through this context, if it was created without an `outlet`."""
         self.timer_changes: list[TimerChange] = []
@@ -441,7 +447,7 @@ class Context:
         """Discard the current command's events and timer changes and reset its random generator, after a rollback."""
         while self.timer_changes and self.timer_changes[-1].ordinal == self.ordinal:
             self.timer_changes.pop()
-        self._seeded_for = -1
+        self._seeded_for, self._progress = -1, None
         self.emitted.clear()
         if self._outlet is not None:
             self._outlet.remove_events(self.ordinal)

@@ -310,6 +310,7 @@ class Machine(StateMachine):
             self._commands.decode, self._commands.rows, msgspec.structs.astuple, results.append,
         )  # fmt: skip
         for ordinal in range(len(results), end):
+            context.ordinal = ordinal
             try:
                 call = decode(commands[ordinal].body)
             except ValueError:
@@ -323,7 +324,6 @@ class Machine(StateMachine):
             row = rows[type(call)]
             try:
                 if row.takes_context:
-                    context.ordinal = ordinal
                     value = row.run(self, context, *fields(call))
                 else:
                     match fields(call):  # a call with a star takes twice as long, 170 ns instead of 80

@@ -52,9 +52,7 @@ def connect_terminal(warn: Callable[[str], object]) -> bool:
         sys.stdout.reconfigure(line_buffering=True)
     open_terminal: Callable[[ExitStack], _Terminal | None] = _own_terminal
     if output:
-        from raftlog.checks.detectors.effect_watch import EffectWatch  # production nodes do not need it
-
-        observer.show, observer.watch = partial(_append, output), EffectWatch(warn)
+        observer.show = partial(_append, output)
         sys.stdout, sys.stderr = _ShownStream(1), _ShownStream(2)
         sys.stdin = io.StringIO()  # `input()` would wait for ever on the pipe from the parent
         open_terminal = partial(_borrow_terminal, debugger)

@@ -8,12 +8,11 @@ what first runs print, and opens their breakpoints. In a process without an `Obs
 import os
 import sys
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass
 from types import FrameType
-from typing import Protocol
 
 OUTPUT_FILE = "output.log"
 """The file in a cluster's directory with the prints and tracebacks of the user's code, each once."""
@@ -21,16 +20,6 @@ OUTPUT_VARIABLE = "RAFTLOG_NODE_OUTPUT"
 """Names the file to which a node of a local or test cluster appends what the developer should see."""
 DEBUGGER_VARIABLE = "RAFTLOG_NODE_DEBUGGER"
 """Names the Unix socket that leads to the developer's terminal. Its server sends a newline to grant the terminal."""
-EFFECT_WARNING = "warning: not deterministic: "
-"""Begins each line of the shown output that reports a use of a clock, of randomness or of the outside world."""
-
-
-class Watch(Protocol):
-    """Looks for nondeterminism while users' code runs: see `raftlog.checks.detectors.effect_watch`."""
-
-    def commands(self, machine: type, methods: Iterable[str]) -> AbstractContextManager[object]: ...
-
-    def building(self, make: object) -> AbstractContextManager[object]: ...
 
 
 @dataclass(slots=True)
@@ -41,8 +30,6 @@ class Observer:
     """Passes text to the developer's terminal; None while nobody watches."""
     stopped_at: str = ""
     """The breakpoint at which a debugger is open. Nothing that waits for the stopped code should time out."""
-    watch: Watch | None = None
-    """None except on the nodes of local and test clusters."""
 
 
 class _ThreadMark(threading.local):
@@ -72,11 +59,6 @@ def first_run_of_task() -> AbstractContextManager[object]:
     run = ExitStack()
     run.callback(_of_task.reset, _of_task.set(run))
     return run
-
-
-def watch_building(make: object) -> AbstractContextManager[object]:
-    """Return a context manager for a block that creates or migrates an instance of a state machine."""
-    return _UNMARKED if observer.watch is None else observer.watch.building(make)
 
 
 def current_first_run() -> ExitStack | None:

@@ -1,15 +1,25 @@
 """Redirects functions that CPython implements in C, so that references which already exist follow.
 
 Replacing a module's attribute would miss `from heapq import heappush`, and every stored reference. So this module
-changes the function object itself. The `__dict__` of a class's instances and the methods of a container can be
+changes the function object itself. The methods of a built-in class, and the `__dict__` of a class's instances, can be
 redirected too. This is the only place that writes into CPython's objects, and its tests run on every supported Python.
 """
 
 import ctypes
 import gc
 from collections.abc import Callable
-from types import BuiltinFunctionType, GetSetDescriptorType, ModuleType
-from typing import Any, ClassVar, Final
+from functools import partial
+from types import (
+    BuiltinFunctionType,
+    ClassMethodDescriptorType,
+    FunctionType,
+    GetSetDescriptorType,
+    ModuleType,
+)
+from typing import Any, ClassVar, Final, TypeAlias
+
+Wrap: TypeAlias = Callable[[Callable[..., Any]], Callable[..., Any]]
+"""Gets the original function, and returns its replacement."""
 
 _TAKES_TUPLE_AND_DICT: Final = 0x1 | 0x2
 """`METH_VARARGS | METH_KEYWORDS`, with which a C function has the signature of `PyObject_Call`."""
@@ -41,8 +51,31 @@ class _Accessors(ctypes.Structure):
     )  # fmt: skip
 
 
-class _Owner(ModuleType):
-    """The `__self__` of a redirected function."""
+class _Type(ctypes.Structure):
+    """`PyTypeObject`, after the header that all objects have."""
+
+    _fields_: ClassVar[Any] = (
+        ("_first", ctypes.c_void_p * 19), ("flags", ctypes.c_ulong), ("_second", ctypes.c_void_p * 17),
+        ("new", ctypes.c_void_p), ("_third", ctypes.c_void_p * 10), ("vectorcall", ctypes.c_void_p),
+    )  # fmt: skip
+
+
+class _Owner:
+    """The `__self__` of a redirected function, which stands in for the original's."""
+
+    _original: ClassVar[Any]
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._original.__self__, name)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return max, ([self._original.__self__],)
+
+
+_IMMUTABLE: Final = 1 << 8
+"""`Py_TPFLAGS_IMMUTABLETYPE`."""
+_switches: Final[list[tuple[Callable[[], None], Callable[[], None]]]] = []
+"""For each redirection of a built-in function or class method, the functions that turn it on and off."""
 
 
 _new_function: Final = ctypes.PYFUNCTYPE(ctypes.py_object, *[ctypes.c_void_p] * 3)(
@@ -55,39 +88,114 @@ _drop_cached_lookups: Final = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyType
 _keep_forever: Final = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("Py_IncRef", ctypes.pythonapi))
 
 
-def redirect(builtin: Callable[..., Any], wrap: Callable[[Callable[..., Any]], Callable[..., Any]]) -> None:
-    """Make every call of a built-in function run `wrap(original)` instead, for the rest of the process.
+def redirect(function: Callable[..., Any], wrap: Wrap) -> None:
+    """Make every call of a function run `wrap(original)` instead, for the rest of the process.
 
-    The function keeps its name, its documentation and its pickle, but gets another hash.
+    The function keeps its name, its documentation and its pickle. A built-in function gets another hash.
 
     Raises:
         RuntimeError: this Python lays the function out in an unknown way. Nothing was changed.
     """
-    assert type(builtin) is BuiltinFunctionType, f"{builtin!r} is not written in C"
-    fields = _Function.from_address(_address_of(builtin) + object.__basicsize__)
-    if BuiltinFunctionType.__basicsize__ != object.__basicsize__ + ctypes.sizeof(
-        _Function
-    ) or fields.owner != _address_of(builtin.__self__):
-        raise RuntimeError(
-            f"raftlog cannot redirect {builtin.__name__} on this Python: use a supported CPython"
-        )
+    if type(function) is FunctionType:
+        _replace_code(function, wrap)
+        return
+    assert type(function) is BuiltinFunctionType, f"{function!r} is not a function"
+    fields, bound = _Function.from_address(_address_of(function) + object.__basicsize__), function.__self__
+    size = object.__basicsize__ + ctypes.sizeof(_Function)
+    if BuiltinFunctionType.__basicsize__ != size or fields.owner != _address_of(bound):
+        raise _unsupported(function.__name__)
     old = fields.definition.contents
     original = _new_function(ctypes.addressof(old), fields.owner, fields.module)
-    # The new C function is `PyObject_Call`, which calls the owner. A function of a module pickles by name.
-    owner = type("Redirection", (_Owner,), {"__call__": staticmethod(wrap(original))})(
-        builtin.__module__ or ""
-    )
+    # The new C function is `PyObject_Call`, which calls the owner. The owner's class decides the name and the pickle.
+    members = {"__call__": staticmethod(wrap(original)), "_original": original}
+    if isinstance(bound, ModuleType):
+        owner = type("module", (_Owner, ModuleType), members)(bound.__name__)
+    else:
+        owner = type(function.__qualname__.partition(".")[0], (_Owner,), members)()
     call = ctypes.cast(ctypes.pythonapi.PyObject_Call, ctypes.c_void_p)
     definition = _Definition(old.name, call, _TAKES_TUPLE_AND_DICT, old.doc)
-    _keep_forever(owner)
-    _keep_forever(definition)
-    pointer, address = ctypes.pointer(definition), _address_of(owner)
-    # One statement without a call, so that no other thread runs between the three writes.
-    fields.definition, fields.owner, fields.vectorcall = pointer, address, None
+    _keep_forever((function, owner, definition))
+
+    def point_to(pointer: Any, address: int, vectorcall: int | None) -> None:
+        # One statement without a call, so that no other thread runs between the three writes.
+        fields.definition, fields.owner, fields.vectorcall = pointer, address, vectorcall
+
+    turn_off = partial(point_to, ctypes.pointer(old), fields.owner, fields.vectorcall)
+    turn_on = partial(point_to, ctypes.pointer(definition), _address_of(owner), None)
+    turn_on()
+    _switches.append((turn_on, turn_off))
+
+
+def _replace_code(function: FunctionType, wrap: Wrap) -> None:
+    def forward(*args: Any, _redirected: Any, **kwargs: Any) -> Any:
+        return _redirected(*args, **kwargs)
+
+    assert not function.__closure__, "a code object must have as many free variables as its function"
+    assert not function.__kwdefaults__, "the keyword defaults hold the redirection"
+    original = FunctionType(function.__code__, function.__globals__, function.__name__, function.__defaults__)
+    vars(function)["__wrapped__"] = original  # for `inspect.signature`
+    function.__kwdefaults__ = {"_redirected": wrap(original)}
+    function.__code__ = forward.__code__.replace(co_name=function.__name__, co_qualname=function.__qualname__)
 
 
 def is_redirected(builtin: Callable[..., Any]) -> bool:
     return isinstance(getattr(builtin, "__self__", None), _Owner)
+
+
+def override(cls: type, name: str, wrap: Wrap) -> Callable[..., Any]:
+    """Replace a method of any class by `wrap(original)`, and return that. Methods that are already bound stay.
+
+    Both functions get the instance as their first argument, or the class for a class method and for `__new__`.
+
+    Raises:
+        RuntimeError: this Python lays the class out in an unknown way. Nothing was changed.
+    """
+    fields, original = _Type.from_address(_address_of(cls) + object.__basicsize__), vars(cls)[name]
+    if fields.flags != cls.__flags__:
+        raise _unsupported(f"{cls.__name__}.{name}")
+    if name == "__new__":  # the original would call the replacement
+        in_c = ctypes.PYFUNCTYPE(*[ctypes.py_object] * 4)(fields.new)
+
+        def original(cls: type, /, *args: Any, **kwargs: Any) -> Any:
+            return in_c(cls, args, kwargs)
+
+    def assign(member: Any) -> None:
+        is_immutable = fields.flags & _IMMUTABLE
+        fields.flags &= ~_IMMUTABLE
+        try:
+            type.__setattr__(cls, name, member)
+        finally:
+            fields.flags |= is_immutable
+
+    _keep_forever(vars(cls)[name])  # specialized bytecode may refer to it
+    replacement = wrap(original)
+    if type(original) is ClassMethodDescriptorType:
+        _switches.append((partial(assign, classmethod(replacement)), partial(assign, original)))
+        _switches[-1][0]()
+    else:
+        assign(staticmethod(replacement) if name == "__new__" else replacement)
+    if name in ("__new__", "__init__"):
+        fields.vectorcall = None  # a shortcut around both
+    return replacement
+
+
+def with_originals(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a function that patches built-in functions in its own way, so that it finds and patches the originals."""
+
+    def call() -> Any:
+        for _, turn_off in _switches:
+            turn_off()
+        try:
+            return function()
+        finally:
+            for turn_on, _ in _switches:
+                turn_on()
+
+    return call
+
+
+def _unsupported(name: str) -> RuntimeError:
+    return RuntimeError(f"raftlog cannot redirect {name} on this Python: use a supported CPython")
 
 
 def redirect_members(cls: type, wrap: Callable[[Callable[[Any], Any]], Callable[[Any], Any]]) -> None:

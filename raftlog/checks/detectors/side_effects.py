@@ -27,6 +27,7 @@ from types import CodeType, FrameType, ModuleType
 from typing import Any, Final, TypeVar
 
 from raftlog.checks import debugging
+from raftlog.machine.sandbox.calls import OutsideEffect
 
 LOCALE_ADVICE: Final = (
     "every node has its own locale: set one by name, or format the text without it, as in f'{amount:,.2f}'"
@@ -124,13 +125,6 @@ _READS: Final[dict[CodeType, str]] = {
     **dict.fromkeys(READS_ARGUMENTS, "sys.argv"),
 }
 """Python functions that may return cached outside data without a system call, with their names for messages."""
-
-
-class OutsideEffect(RuntimeError):
-    """A command used something outside its state. The message names the line and what to use instead."""
-
-    in_command = ""
-    """An alternative message for the author of a state machine; "" to use the exception's own."""
 
 
 class EffectDetector:

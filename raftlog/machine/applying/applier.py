@@ -22,7 +22,7 @@ from raftlog.core.entry import Command, CommandId, Entry, EntryKind, decode_comm
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, ClusterId, EntryId, GroupId, Micros
 from raftlog.core.membership import decode_membership
-from raftlog.core.versions import BEGINS_HISTORY, LEVEL, Versions
+from raftlog.core.versions import BEGINS_HISTORY, LEVEL, SANDBOXES_COMMANDS, Versions
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.code_gate import CodeGate
 from raftlog.machine.applying.command_checks import CommandChecks
@@ -64,8 +64,6 @@ T = TypeVar("T")
 _NEW_HISTORY_WINDOW = 1_000
 """Entries after a restore within which a rise of the feature level still calls `StateMachine.begin_history`. A later
 rise is the upgrade of a cluster that an earlier release restored, and must not fence its clients."""
-_NAMED_COMMANDS = 16
-"""Finding the name of a command takes longer than applying a fast command."""
 _DIGEST_AND_CHECKSUM = struct.Struct("<QQ")
 _kind = attrgetter("kind")
 _encode_results = msgspec.msgpack.Encoder().encode
@@ -325,11 +323,6 @@ class Applier:
         """Return a tracker for the queries of the present state machine. A cache would hide what a query reads."""
         return ReadTracker() if self._isolation.has_caches else access_to(self.machine).track_reads()
 
-    def next_methods(self) -> Iterator[str]:
-        """Yield the names of the next few commands of the current entry."""
-        runner, start = self._runner, len(self._runner.results)
-        yield from map(runner.method_of, runner.commands[start : start + _NAMED_COMMANDS])
-
     def method_of(self, command: Command) -> str:
         """Return the name of a command for messages."""
         return self._runner.method_of(command)
@@ -407,7 +400,7 @@ class Applier:
         runner = self._runner
         all_commands, runner.commands = runner.commands, runner.commands[:ordinal]
         try:
-            self._isolation.run_commands(runner.run, self.applied.index + 1, None)
+            self._isolation.run_commands(runner.in_sandbox, runner.run, self.applied.index + 1, None)
         finally:
             runner.commands = all_commands
         return list(runner.results)
@@ -430,7 +423,14 @@ class Applier:
         if len(results) < len(commands):
             self._is_applying = True
             try:
-                if not runner.run(entry.index, deadline):
+                # No frame is added below level 12, where a command must recurse as deep as in earlier releases.
+                if runner.sandbox is None or runner.context.level < SANDBOXES_COMMANDS:
+                    is_complete = runner.run(entry.index, deadline)
+                else:
+                    is_complete = runner.sandbox.run_commands(
+                        runner.context, runner.run, entry.index, deadline
+                    )
+                if not is_complete:
                     return None
             except CallInterrupted as error:  # raised just before or after the command itself ran
                 ordinal = min(len(results), len(commands) - 1)

@@ -25,6 +25,7 @@ from raftlog.machine.saving.strategy import SNAPSHOT_METHODS, unsaved_attributes
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_kinds import check_whole_state
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.stored_values.initial_values import find_varying_attribute
 from raftlog.machine.typed_machine import Machine, state_annotations
 from raftlog.util.annotations import annotations_of
 from raftlog.util.syntax_trees import parse_source
@@ -67,6 +68,17 @@ def check_class(make: Callable[[], StateMachine]) -> None:
         )
     _check_declarations(code.machine)
     check_whole_state(make())
+    _check_initial_values(code.machine, make)
+
+
+def _check_initial_values(machine: type[StateMachine], make: Callable[[], StateMachine]) -> None:
+    """Reject a clock or randomness in a constructor. Constructors run outside the log, so the sandbox cannot help."""
+    names = () if machine._state is None else machine._state.names
+    if found := find_varying_attribute(machine, make, names, needs_proof=True):
+        raise MachineRefused(
+            f"{machine.__name__}.{found[0]} would begin with another value on each node, because {found[1]}: begin with "
+            "a constant such as None, and let a command set the real value"
+        )
 
 
 def _check_declarations(machine: type) -> None:

@@ -20,6 +20,7 @@ from raftlog.machine.protocols import (
     MigratesInTransaction,
     SharesFiles,
 )
+from raftlog.machine.sandbox.scope import run_outside
 from raftlog.machine.saving.attributes import attributes_of
 from raftlog.machine.saving.stream_format import FailedMigration
 from raftlog.machine.serialization import USER_ERRORS
@@ -33,7 +34,6 @@ from raftlog.machine.state_kinds import (
 )
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.tracking.value_tree import fill_defaults
-from raftlog.util.first_run import watch_building
 
 
 class ClassVersions:
@@ -124,11 +124,10 @@ class ClassVersions:
                 old, migrated = migrated, self._create(make)
                 _reach_feature_level(migrated, level)
                 try:
-                    with watch_building(type(migrated)):
-                        if level >= CHECKS_MIGRATED_VALUES:
-                            migrate_checked(migrated, old, make)
-                        else:
-                            migrated._succeed(old)
+                    if level >= CHECKS_MIGRATED_VALUES:
+                        migrate_checked(migrated, old, make)
+                    else:
+                        migrated._succeed(old)
                     if level >= COMMANDS_ARE_ATOMIC:
                         check_whole_state(migrated)
                     if is_atomic(type(migrated)):
@@ -159,8 +158,7 @@ class ClassVersions:
         return FailedMigration(required_version) if type(machine).version < required_version else None
 
     def _create(self, make: Callable[[], StateMachine]) -> StateMachine:
-        with watch_building(make):
-            machine = make()
+        machine = run_outside(make)  # a restart runs the constructor outside any command, too
         manage(machine)
         if self.folder is not None and isinstance(machine, KeepsFiles):
             machine.use_scratch_folder(self.folder)

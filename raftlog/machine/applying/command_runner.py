@@ -47,6 +47,7 @@ from raftlog.machine.protocols import (
 )
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.rollback import ROLLED_BACK, is_rolled_back
+from raftlog.machine.sandbox.calls import in_sandbox, sandbox_of
 from raftlog.machine.seal import SEAL, SEALED, Seal, SealChange, decode_seal_change
 from raftlog.machine.state_kinds import manage, prepare_calls, run_hook, unwrapped_class
 from raftlog.machine.state_machine import (
@@ -103,7 +104,6 @@ class CommandRunner:
     sessions: Sessions
     """The session table of `tables`, which nearly every command needs."""
     machine: StateMachine
-    context: Context
     event_buffer: EventBuffer
     mistyped: MistypedFields | None
     """Judges what each call leaves in the state, if the class and the feature level need that."""
@@ -128,11 +128,14 @@ class CommandRunner:
         self.isolated = isolated
         self._mistyped = mistyped
         self._class_versions = class_versions
+        self.sandbox = sandbox_of(unwrapped_class(class_versions.newest))
+        """None for a ready-made class."""
         self._group = group
         self._pace = ClockPacing(clock, slow_after, self._record_times)
         self._slow_after = slow_after
         self._on_slow = on_slow
         self.on_fault = on_fault
+        self.context = Context()
         self.log_clock = LogClock()
         self.leader_view = LeaderView()
         self.max_durations = MaxDurations()
@@ -181,9 +184,17 @@ class CommandRunner:
         if isinstance(machine, WatchesLeader):
             machine.attach_leader_view(self.leader_view)
         self.event_buffer = EventBuffer(machine.name, machine.emits)
-        self.context = Context(
-            group=self._group, outlet=self.event_buffer, level=level, bind=self.sessions.bind
+        # A migration may follow within the same entry.
+        old, self.context = (
+            self.context,
+            Context(group=self._group, outlet=self.event_buffer, level=level, bind=self.sessions.bind),
         )
+        self.context.index, self.context.log_time, self.context.left_out = (
+            old.index,
+            old.log_time,
+            old.left_out,
+        )
+        self.context._requires_secret = old._requires_secret
         self.tables.shard_identity.attach(machine, self.context)
         self.set_level(level)
 
@@ -198,6 +209,10 @@ class CommandRunner:
         self.default_dicts = DefaultDicts.of(self.machine) if level < COMMANDS_ARE_ATOMIC else None
         if isinstance(self.machine, FollowsFeatureLevel):
             self.machine.reach_feature_level(level)
+
+    def in_sandbox(self, work: Callable[..., R], *args: object) -> R:
+        """Run work that all replicas run at this place in the log."""
+        return in_sandbox(unwrapped_class(self._class_versions.newest), self.context, work, *args)
 
     def run(self, index: Index, deadline: Micros | None) -> bool:
         """Run commands until the entry ends or the deadline passes, and return whether the entry is complete."""
@@ -457,7 +472,7 @@ class CommandRunner:
         context, method = self.context, f"{self.machine.name}.{name}"
         context.ordinal = context.session = 0
         try:
-            self._call_hook(getattr(self.machine, name), *args, context)
+            self.in_sandbox(self._call_hook, getattr(self.machine, name), *args, context)
         except BaseException as error:
             if stops_applying(error, context.level):
                 self.stopped = ApplyStopped(context.index, 0, method, error)

@@ -5,7 +5,7 @@ from functools import partial
 
 import msgspec
 
-from raftlog.core.entry import Entry
+from raftlog.core.entry import MAX_COMMANDS, Entry
 from raftlog.core.ids import Index
 from raftlog.core.versions import COMMANDS_ARE_ATOMIC, COMPARES_MIGRATIONS, KEEPS_EFFECTS, Versions
 from raftlog.machine.applying.class_versions import ClassVersions
@@ -71,8 +71,13 @@ class Migrations:
             migrate = partial(
                 self._runner.mistyped.run, self._class_versions.class_at(versions.command_version), migrate
             )
+        self._runner.context.ordinal = (
+            MAX_COMMANDS - 1
+        )  # the commands of this entry have their own random values
         try:
-            machine = migrate(self._runner.machine, versions.command_version, versions.level)
+            machine = self._runner.in_sandbox(
+                migrate, self._runner.machine, versions.command_version, versions.level
+            )
         except (MemoryError, LocalFailure, CallInterrupted) as error:
             self._runner.stopped = ApplyStopped(index, 0, method, error)
             raise self._runner.stopped from error

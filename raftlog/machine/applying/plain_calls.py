@@ -6,9 +6,11 @@ from functools import cache, partial
 from types import FrameType
 from typing import Any, Final
 
+from raftlog.core.versions import SANDBOXES_COMMANDS
 from raftlog.machine.applying.partial_updates import partial_updates_of
 from raftlog.machine.applying.state_classes import state_classes, with_bases
 from raftlog.machine.errors import MachineError
+from raftlog.machine.sandbox.calls import sandbox_of
 from raftlog.machine.state_machine import Context
 from raftlog.machine.tracking.objects import watch_between_calls
 from raftlog.machine.tracking.state import SLOT, TrackedState, idle_state, tracked_state
@@ -29,13 +31,31 @@ def call_directly(
 ) -> Any:
     """Run a method or hook as a transaction, unless raftlog or an enclosing call is in charge of the instance."""
     is_new = getattr(machine, SLOT, None) is None
-    if (
-        (is_new and _is_under_construction(machine))
-        or (state := tracked_state(machine)) is None
-        or state.is_managed
-    ):
+    if is_new and _is_under_construction(machine):
+        return function(machine, *args, **kwargs)
+    if (state := tracked_state(machine)) is not None and state.is_managed:
         return function(machine, *args, **kwargs)
     contexts = [each for each in (*args, *kwargs.values()) if isinstance(each, Context)]
+    call: Callable[[], Any] = partial(function, machine, *args, **kwargs)
+    if state is not None:
+        call = partial(_run_transaction, state, function, machine, args, kwargs, contexts, is_query=is_query)
+    if (sandbox := sandbox_of(type(machine))) is None or (
+        contexts and contexts[0].level < SANDBOXES_COMMANDS
+    ):
+        return call()
+    return sandbox.run_plain(contexts[0] if contexts else None, call, is_query=is_query)
+
+
+def _run_transaction(
+    state: TrackedState,
+    function: Callable[..., Any],
+    machine: Any,
+    args: Sequence[Any],
+    kwargs: Mapping[str, Any],
+    contexts: Sequence[Context],
+    *,
+    is_query: bool,
+) -> Any:
     with state.lock:
         if idle_state(machine, contexts[0].level if contexts else None) is None:
             return function(machine, *args, **kwargs)

@@ -5,7 +5,8 @@ from functools import partial
 from typing import TypeVar
 
 from raftlog.core.entry import Command
-from raftlog.core.ids import Index
+from raftlog.core.ids import Index, Micros
+from raftlog.core.versions import SANDBOXES_COMMANDS
 from raftlog.machine.applying.command_checks import CommandChecks
 from raftlog.machine.applying.command_runner import FAULT, NO_MACHINE, CommandRunner
 from raftlog.machine.applying.default_dicts import remove_added_keys
@@ -32,6 +33,8 @@ class QueryRunner:
         self._applied = applied
         self.explains_faults = False
         """Whether the result of a query names its undeclared exception."""
+        self.wall_clock: Callable[[], Micros] = lambda: 0
+        """The node's clock. By default, queries see the time of the last entry."""
         self.count = 0
         """The number of queries that have begun."""
         self.running: bytes | None = None
@@ -42,7 +45,18 @@ class QueryRunner:
 
         Use this for batches: setting up the isolation costs as much as a query.
         """
-        return self._isolation.run_queries(work, self._run_query)
+        runner = self._runner
+        if runner.sandbox is None or runner.context.level < SANDBOXES_COMMANDS:
+            return self._isolation.run_queries(work, self._run_query)
+        return runner.sandbox.run_queries(
+            self._read_clocks, self._isolation.run_queries, work, self._run_query
+        )
+
+    def _read_clocks(self) -> tuple[Micros, Micros]:
+        """Return the present time, as `Context.log_time` and `Context.monotonic` would give it."""
+        clock = self._runner.log_clock
+        ahead = max(0, self.wall_clock() - clock.log_time)
+        return clock.log_time + ahead, clock.monotonic + ahead
 
     def abandon(self) -> str:
         """Stop reporting the running query, whose thread is abandoned, and return the name of its method."""

@@ -1,7 +1,7 @@
 """Finds a default or initial value that would differ between replicas, or between two starts of one replica.
 
-Two equal results prove nothing, as `date.today` shows. So the code also runs under a profiler, which sees whether it
-reads the clock, randomness or the identity of its process.
+Two equal results prove nothing, as `random.choice` shows. So the code runs in a scope of the sandbox, which sees whether
+it reads the clock, randomness or the identity of its process, and which shows the second run another time.
 """
 
 import ast
@@ -14,19 +14,13 @@ from functools import partial
 from types import FrameType
 from typing import Any, Final, NamedTuple
 
-import msgspec
-
+from raftlog.machine.sandbox.scope import Outside, Scope, Source, SourceKind, find_caller
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.util.annotations import annotations_of
 
-_CLOCKS: Final = ("time", "monotonic", "perf_counter", "process_time", "thread_time", "clock_gettime")
-_SOURCES: Final = frozenset((
-    *_CLOCKS, *(f"{clock}_ns" for clock in _CLOCKS), "localtime", "gmtime", "ctime",
-    "urandom", "getrandom", "getpid", "getppid", "uname", "gethostname", "get_ident", "generate_time_safe",
-    "date.today", "datetime.today", "datetime.now", "datetime.utcnow",
-    "Random.random", "Random.getrandbits",
-))  # fmt: skip
-"""The qualified names of the built-in functions whose results vary."""
+_SOME_TIME_NS: Final = 1_800_000_000 * 10**9
+_LATER_NS: Final = (((400 * 24 + 1) * 60 + 1) * 60 + 1) * 1_001_001_000
+"""How much later the second run seems to be. Every field of a date then differs."""
 
 
 class Samples(NamedTuple):
@@ -47,19 +41,13 @@ class Samples(NamedTuple):
 
 def sample(make: Callable[[], Any], encode: Callable[[Any], Any] = lambda value: value) -> Samples:
     """Run `make` twice. An import or a finalizer that happens to run during one of the calls does not count."""
-    (first, sources), (second, again) = _traced(make), _traced(make)
-    return Samples(encode(first), encode(second), min(sources & again, default=""))
+    early, late = _Recorder(0), _Recorder(_LATER_NS)
+    first, second = early.run(_call, make), late.run(_call, make)
+    return Samples(encode(first), encode(second), min(early.sources & late.sources, default=""))
 
 
 def why_factory_varies(factory: Callable[[], Any], encode: Callable[[Any], bytes]) -> str:
     """Return why the results of a default factory vary, or ""."""
-    # The profiler does not see what a `partial` or the constructor of a struct calls, as both are written in C.
-    if isinstance(factory, partial) and (name := _source_name(factory.func)):
-        return f"it calls {name}()"
-    is_struct = isinstance(factory, type) and issubclass(factory, msgspec.Struct)
-    for field in msgspec.structs.fields(factory) if is_struct else ():  # type: ignore[arg-type]
-        if callable(inner := field.default_factory) and (why := why_factory_varies(inner, lambda _: b"")):
-            return why
     return sample(factory, encode).why_varies
 
 
@@ -80,39 +68,44 @@ def why_class_default_varies(cls: type, name: str) -> str:
     return ""
 
 
-def _traced(make: Callable[[], Any]) -> tuple[Any, set[str]]:
-    """Return the result of a call, and the names of the varying functions that it has called."""
-    sources, root = set[str](), sys._getframe()
-
-    def on_event(frame: FrameType, event: str, function: Any) -> None:
-        if event == "c_call" and (name := _source_name(function)) and not _is_logging(frame, root):
-            sources.add(name)
-
-    earlier: Any = sys.getprofile()
-    sys.setprofile(on_event)
-    try:
-        return make(), sources
-    finally:
-        sys.setprofile(earlier if callable(earlier) else None)
-        if hasattr(earlier, "enable"):  # cProfile
-            earlier.enable()
+def _call(make: Callable[[], Any]) -> Any:
+    """Call a function from a frame that counts as the user's, because the function may be built in."""
+    return make()
 
 
-def _source_name(function: object) -> str:
-    name = getattr(function, "__qualname__", "")
-    return name if name in _SOURCES and inspect.isbuiltin(function) else ""
+class _Recorder(Scope, Outside):
+    """Records the sources whose values a call uses, and moves its clocks."""
 
+    _source: Source
 
-def _is_logging(frame: FrameType | None, root: FrameType) -> bool:
-    """Return whether a call serves the log or raftlog's own measurements, and so does not reach the value."""
-    if (
-        frame is not root
-        and frame is not None
-        and str(frame.f_globals.get("__name__")).startswith("raftlog.")
-    ):
-        return True
-    while frame is not None and frame is not root:
-        if str(frame.f_globals.get("__name__")).partition(".")[0] in ("logging", "structlog", "loguru"):
-            return True
-        frame = frame.f_back
-    return False
+    def __init__(self, later_ns: int) -> None:
+        from raftlog.machine.sandbox.installation import install
+
+        install()
+        self._now_ns = _SOME_TIME_NS + later_ns
+        self.sources = set[str]()
+
+    def outside_for(self, source: Source, frame: FrameType) -> Outside | None:
+        if find_caller(source, frame, (__name__,)) is None:
+            return None
+        self._source = source
+        if source.kind is SourceKind.HOST:
+            self._record()
+        return self
+
+    def _record(self) -> None:
+        self.sources.add(str(self._source))
+
+    def wall_ns(self) -> int | None:
+        self._record()
+        self._now_ns += 1000  # so that a loop which waits for the clock ends
+        return self._now_ns
+
+    def monotonic_ns(self) -> int | None:
+        return self.wall_ns()
+
+    def random_bytes(self, size: int) -> None:
+        self._record()
+
+    def generator(self, *, is_seeded: bool = False) -> None:
+        self._record()

@@ -81,6 +81,8 @@ class TrackedState:
         self._is_query = False
         self._shard: ShardNumbers | None = None
         self._commit: Commit | None = None
+        self.vetoes: list[Callable[[], None]] = []
+        """Functions to call before the running command commits, which may raise to fail it."""
         self._new_values: NewValues | None = None
         """Exists from the first savepoint of a call on."""
         self._start_afresh()
@@ -259,6 +261,8 @@ class TrackedState:
         """Return whether a command has only stored immutable values that fit as they are, as most commands do."""
         if self._new_values is not None:
             self._end_savepoints()
+        while self.vetoes:
+            self.vetoes.pop(0)()
         before: Any = self._members
         commit, written = self._plain_commit, self._written
         if len(members) != len(before):
@@ -303,6 +307,7 @@ class TrackedState:
 
     def _roll_back(self, machine: Any) -> None:
         self._end_savepoints()
+        self.vetoes.clear()
         if self.log.writes or self.log.disordered:
             self.log.undo()
         if self._members is not None:

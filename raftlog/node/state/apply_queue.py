@@ -189,6 +189,7 @@ class ApplyQueue:
             checks_code=code is not None,
         )
         self.applier.queries.explains_faults = explains_faults
+        self.applier.queries.wall_clock = clock.wall
         self.applier.cache_costs.on_warning = lambda text: on_event(text, WARNING)
         self.table_watch = TableWatch(self.applier, clock)
         self._work_ended = asyncio.Event()
@@ -566,11 +567,7 @@ class ApplyQueue:
                             self._check_failpoint(entry)
                         self._current_entry = self._entries.pop()
                         applier.begin(entry, commands_of(entry))
-                    if observer.watch is None or not is_first:
-                        results = applier.advance(deadline)
-                    else:
-                        with observer.watch.commands(type(applier.machine), applier.next_methods()):
-                            results = applier.advance(deadline)
+                    results = applier.advance(deadline)
                 if results is None or slice.discarded:
                     return
                 self._current_entry = None

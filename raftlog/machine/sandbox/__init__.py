@@ -1,0 +1,10 @@
+"""The sandbox, which makes a command deterministic whatever it calls. It guards against mistakes, not against attacks.
+
+The functions of Python that reach outside a program are redirected once for each process. They behave as before, except
+on a thread that runs in a *scope*, such as that of a command.
+
+- `scope`: the running scope, and whose calls it covers.
+- `clocks`, `randomness`, `effects`: the redirected functions, and what they do in a scope.
+- `installation`: redirects them.
+- `calls`: the scopes of commands, queries and plain instances.
+"""

@@ -1,0 +1,122 @@
+"""Redirects the functions of `clocks`, `randomness` and `effects`, once for each process."""
+
+import gc
+import os
+import random
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache, partial
+from types import BuiltinFunctionType, ClassMethodDescriptorType, FrameType, FunctionType, MethodType
+from typing import Any, Final
+
+from raftlog.machine.sandbox.clocks import CLOCKS, DATETIME
+from raftlog.machine.sandbox.effects import EFFECTS, HOST_NAMES
+from raftlog.machine.sandbox.randomness import RANDOMNESS, route_shared_generator
+from raftlog.machine.sandbox.scope import Outside, Scope, Source, hook_for
+from raftlog.util.redirect import is_redirected, override, redirect, with_originals
+
+SOURCES: Final = (*CLOCKS, *RANDOMNESS, *EFFECTS, *HOST_NAMES)
+"""All that the sandbox redirects. A Python may lack some of these functions."""
+_FROZEN_BY_PYTHON: Final = 1000
+"""More objects than Python itself freezes."""
+_lock = threading.Lock()
+
+
+@cache
+def install() -> None:
+    """Redirect all sources for the rest of the process. Outside a scope, a call then takes about 0.15 µs longer.
+
+    Raises:
+        RuntimeError: this Python does not let its functions be redirected.
+    """
+    with _lock:
+        if is_redirected(random.random):
+            return
+        # A redirected function has another hash.
+        supported = (
+            os.supports_fd,
+            os.supports_dir_fd,
+            os.supports_follow_symlinks,
+            os.supports_effective_ids,
+        )
+        members = [*map(list, supported)]
+        builtins = _builtins_by_name()
+        for source in SOURCES:
+            _redirect_source(source, builtins.get(source.name, []))
+        for functions, saved in zip(supported, members, strict=True):
+            functions.clear()
+            functions.update(saved)
+        route_shared_generator()
+        _yield_to_time_machine()
+        _verify()
+
+
+def _redirect_source(source: Source, builtins: list[Any]) -> None:
+    wrap, member = partial(hook_for, source), vars(source.owner).get(source.name)
+    if type(member) is FunctionType and member.__module__ in (source.owner.__name__, "random"):
+        redirect(member, wrap)  # also for `random.gauss`, which is a bound method
+    elif isinstance(source.owner, type) and member is not None:
+        hook = override(source.owner, source.name, wrap)
+        if type(member) is ClassMethodDescriptorType:
+            # Each `default_factory=datetime.now` holds a function of its own.
+            for bound in builtins:
+                if isinstance(cls := bound.__self__, type) and _inherits(cls, source):
+                    redirect(bound, _constant(MethodType(hook, cls)))
+    else:
+        for builtin in builtins:
+            if builtin.__self__ is (random._inst if source.owner is random else source.owner):
+                redirect(builtin, wrap)
+
+
+def _inherits(cls: type, source: Source) -> bool:
+    return next((base for base in cls.__mro__ if source.name in vars(base)), None) is source.owner
+
+
+def _constant(function: Callable[..., Any]) -> Callable[[object], Callable[..., Any]]:
+    return lambda original: function
+
+
+def _builtins_by_name() -> dict[str, list[Any]]:
+    """Find the built-in functions on the heap. Their modules will not do, because test tools replace them there."""
+    is_frozen = gc.get_freeze_count() > _FROZEN_BY_PYTHON
+    if is_frozen:
+        gc.unfreeze()
+    found = dict[str, list[Any]]()
+    for builtin in gc.get_referrers(random._inst, *{source.owner for source in SOURCES}):
+        if type(builtin) is BuiltinFunctionType:
+            found.setdefault(builtin.__name__, []).append(builtin)
+    if is_frozen:
+        gc.freeze()
+    return found
+
+
+def _yield_to_time_machine() -> None:
+    """Let the library time-machine patch the original functions. It would crash on finding others."""
+    with suppress(ImportError):
+        patcher = __import__("_time_machine")
+        for name in ("patch", "patch_if_needed", "unpatch"):
+            if hasattr(patcher, name):
+                redirect(getattr(patcher, name), with_originals)
+
+
+class _Probe(Scope):
+    """Records the sources that are called."""
+
+    def __init__(self) -> None:
+        self.names = set[str]()
+
+    def outside_for(self, source: Source, frame: FrameType) -> Outside | None:
+        self.names.add(source.name)
+        return None
+
+
+def _verify() -> None:
+    probe = _Probe()
+    # The calls of this package itself are never redirected.
+    probe.run(eval, "now(), seed(), read_clock(0)", {
+        "now": DATETIME.now, "seed": random.Random, "read_clock": time.clock_gettime,
+    })  # fmt: skip
+    if missing := {"now", "seed", "clock_gettime"} - probe.names:
+        raise RuntimeError(f"raftlog cannot redirect {min(missing)} on this Python: use a supported CPython")

@@ -1,0 +1,226 @@
+"""`Scope`, which decides what the redirected functions do on one thread, and `find_caller`, which says for whom."""
+
+import sys
+import threading
+from collections.abc import Callable, Collection, Mapping
+from enum import Enum, auto
+from functools import cache
+from random import Random
+from types import FrameType
+from typing import Any, Final, NamedTuple, TypeVar
+
+R = TypeVar("R")
+
+WRITE_FILE: Final = "change a file"
+
+
+class SourceKind(Enum):
+    CLOCK = auto()
+    """Reads a clock or the local time zone."""
+    WAIT = auto()
+    RANDOMNESS = auto()
+    EFFECT = auto()
+    """May use the network, start a process or thread, or change a file."""
+    HOST = auto()
+    """Names the host or the process. The sandbox cannot make such values equal."""
+
+
+class Source(NamedTuple):
+    """A function through which a program reaches outside."""
+
+    owner: Any
+    """The module or class that has the function."""
+    name: str
+    kind: SourceKind
+    inside: Callable[..., Any]
+    """Replaces the function in a scope. Gets the `Outside`, the original function, and the arguments."""
+
+    def __str__(self) -> str:
+        module = {
+            "posix": "os",
+            "_random": "random",
+            "Random": "random",
+            "_io": "io",
+            "_socket": "socket",
+        }.get(self.owner.__name__)
+        return f"{module or self.owner.__name__}.{self.name}"
+
+
+class Outside:
+    """What lies outside a program, as a scope presents it to one call of a `Source`. By default, the real world."""
+
+    may_change_files = True
+
+    def wall_ns(self) -> int | None:
+        """Return the nanoseconds since the Unix epoch, or None to use the real clock."""
+        return None
+
+    def monotonic_ns(self) -> int | None:
+        """Return the time of all clocks for durations, or None to use the real clocks."""
+        return None
+
+    def before_wait(self) -> None:
+        """Note that the caller is about to sleep."""
+
+    def random_bytes(self, size: int) -> bytes | None:
+        """Return unpredictable bytes, or None to use the operating system's."""
+        return None
+
+    def generator(self, *, is_seeded: bool = False) -> Random | None:
+        """Return the stand-in for the generator of the `random` module, or None. The caller may be about to seed it."""
+        return None
+
+    def memo(self) -> dict[str, Any] | None:
+        """Return a place for what the standard library would keep in globals, or None to use the globals."""
+        return None
+
+    def before_effect(self, action: str) -> None:
+        """Raise if the caller must not do something, such as `WRITE_FILE`."""
+
+
+class Scope:
+    """A part of a thread's work, in which the redirected functions may behave differently."""
+
+    def run(self, work: Callable[..., R], /, *args: Any) -> R:
+        """Run work in this scope. Other threads, and other greenlets of this thread, notice nothing."""
+        outer, active.scope = active.scope, self
+        try:
+            return work(*args)
+        finally:
+            active.scope = outer
+
+    def outside_for(self, source: Source, frame: FrameType) -> Outside | None:
+        """Return what a call from this frame sees, or None if this scope leaves the call alone."""
+        return None
+
+
+class _Active(threading.local):
+    scope: Scope | None = None
+    guard: Scope | None = None
+    """Gets the calls that `scope` leaves alone. While there is a guard, `scope` is not None."""
+
+
+active: Final = _Active()
+_RUN: Final = Scope.run.__code__
+
+
+def run_outside(work: Callable[..., R], /, *args: Any) -> R:
+    """Run work that is no part of the command within which it happens to run."""
+    return work(*args) if active.scope is None else Scope().run(work, *args)
+
+
+def hook_for(source: Source, original: Callable[..., Any]) -> Callable[..., Any]:
+    """Return the function that takes the place of a source."""
+
+    def hook(*args: Any, **kwargs: Any) -> Any:
+        if (scope := active.scope) is None or (frame := sys._getframe().f_back) is None:
+            return original(*args, **kwargs)
+        outside = None
+        if frame.f_globals.get("__package__") != __package__:
+            outside = scope.outside_for(source, frame)
+            if outside is None and (guard := active.guard) is not None and guard is not scope:
+                outside = guard.outside_for(source, frame)
+        if outside is None:
+            return original(*args, **kwargs)
+        return source.inside(outside, original, *args, **kwargs)
+
+    hook.__name__, hook.__qualname__, hook.__doc__ = source.name, original.__qualname__, original.__doc__
+    hook.__module__ = source.owner.__module__ if isinstance(source.owner, type) else source.owner.__name__
+    return hook
+
+
+# -- whose call is it?
+
+
+class _Role(Enum):
+    USER = auto()
+    LIBRARY = auto()
+    FOR_USER = auto()
+    """A module of raftlog that builds the user's values, and so calls their default factories."""
+    STANDARD = auto()
+    """The standard library, whose calls belong to its caller."""
+    OWN = auto()
+    """raftlog, whose own files and clocks do not reach the state."""
+    OBSERVER = auto()
+    """A library whose work does not reach the state, but which may wrap the user's functions."""
+    LOCAL = auto()
+    """Code that may run on one replica only, together with all that it calls."""
+
+
+_LOCAL: Final = frozenset((
+    "importlib", "_frozen_importlib", "_frozen_importlib_external", "logging", "structlog", "weakref", "coverage",
+    "bdb", "pdb", "ipdb", "pudb", "debugpy", "pydevd", "_pydevd_bundle", "_pydevd_sys_monitoring",
+))  # fmt: skip
+_OBSERVERS: Final = frozenset((
+    # These fill a cache of the process, which must not depend on whether a command came first.
+    "_strptime", "zoneinfo", "linecache", "platform", "sysconfig", "ctypes",
+    "warnings", "_py_warnings", "traceback", "loguru", "opentelemetry", "sentry_sdk", "ddtrace", "prometheus_client",
+    "pytest", "_pytest", "pytest_timeout", "hypothesis", "freezegun", "time_machine", "ipykernel",
+))  # fmt: skip
+_LOCAL_FUNCTIONS: Final = frozenset(("__del__", "_get_default_tempdir", "_make_self_pipe"))
+_TIMEOUTS: Final = frozenset(("threading", "queue", "selectors", "asyncio", "concurrent", "gevent"))
+"""The packages that read a clock only to end a wait, which must end in real time."""
+_FOR_USER: Final = (
+    "raftlog.client.", "raftlog.machine.tracking.", "raftlog.machine.values.", "raftlog.machine.atomic.value_codec",
+    "raftlog.machine.applying.partial_updates", "raftlog.machine.applying.mistyped_fields",
+)  # fmt: skip
+_OWN: Final = ("raftlog", "statemachines", "jepsen_like")
+
+
+def find_caller(source: Source, frame: FrameType | None, user_modules: Collection[str]) -> FrameType | None:
+    """Return the innermost frame outside the standard library, if the call is part of the user's work in this scope.
+
+    `user_modules` are the user's even if they are installed, as are the other modules of their packages.
+    """
+    if source.kind is SourceKind.CLOCK and frame is not None and package_of(frame) in _TIMEOUTS:
+        return None
+    caller, is_users = None, False
+    while frame is not None:
+        if (code := frame.f_code) is _RUN:
+            return caller
+        role = _role_of(frame.f_globals, user_modules)
+        if role is _Role.LOCAL or code.co_name in _LOCAL_FUNCTIONS:
+            return None
+        if (role is _Role.OBSERVER and not is_users) or (role is _Role.OWN and caller is None):
+            return None
+        if caller is None and role is not _Role.STANDARD:
+            caller = frame
+        is_users = is_users or role is _Role.USER
+        frame = frame.f_back
+    return None  # another greenlet
+
+
+def is_users(frame: FrameType, user_modules: Collection[str]) -> bool:
+    """Return whether a frame runs the user's own code."""
+    return _role_of(frame.f_globals, user_modules) is _Role.USER
+
+
+def package_of(frame: FrameType) -> str:
+    """Return the top-level package of the code that runs in a frame."""
+    return str(frame.f_globals.get("__name__")).partition(".")[0]
+
+
+def _role_of(names: Mapping[str, Any], user_modules: Collection[str]) -> _Role:
+    return _classify(str(names.get("__name__")), str(names.get("__file__")), user_modules)
+
+
+@cache
+def _classify(module: str, file: str, user_modules: Collection[str]) -> _Role:
+    package = module.partition(".")[0]
+    if module in user_modules:
+        return _Role.USER
+    if package in _OWN:
+        if module in (__name__, f"{__package__}.randomness"):  # these run `uuid1` on the caller's behalf
+            return _Role.STANDARD
+        is_for_user = module.startswith(_FOR_USER) and not module.endswith(".cache_costs")
+        return _Role.FOR_USER if is_for_user else _Role.OWN
+    if any(package == each.partition(".")[0] for each in user_modules):
+        return _Role.USER
+    if package in _LOCAL or module == "pydantic.plugin._loader":
+        return _Role.LOCAL
+    if package in _OBSERVERS:
+        return _Role.OBSERVER
+    if package in sys.stdlib_module_names:
+        return _Role.STANDARD
+    is_installed = "site-packages" in file or "dist-packages" in file
+    return _Role.LIBRARY if is_installed else _Role.USER
