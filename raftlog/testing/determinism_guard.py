@@ -79,7 +79,7 @@ class _Guard(Scope, Outside):
     def outside_for(self, source: Source, frame: FrameType) -> Outside | None:
         owner, self._source = source.owner, source
         if source.kind is SourceKind.EFFECT:
-            is_guarded = owner is threading.Thread
+            is_guarded = source.name == "start"
         else:
             is_guarded = not (isinstance(owner, type) and issubclass(owner, date | threading.Condition))
         return self if is_guarded and not self.suspended else None

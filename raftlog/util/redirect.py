@@ -74,6 +74,7 @@ class _Owner:
 
 _IMMUTABLE: Final = 1 << 8
 """`Py_TPFLAGS_IMMUTABLETYPE`."""
+_MAX_FROZEN_BY_PYTHON: Final = 1000
 _switches: Final[list[tuple[Callable[[], None], Callable[[], None]]]] = []
 """For each redirection of a built-in function or class method, the functions that turn it on and off."""
 
@@ -192,6 +193,17 @@ def with_originals(function: Callable[..., Any]) -> Callable[..., Any]:
                 turn_on()
 
     return call
+
+
+def find_referrers(*targets: object) -> list[Any]:
+    """Return what `gc.get_referrers` does, but also search the objects that `gc.freeze` has hidden."""
+    if gc.get_freeze_count() < _MAX_FROZEN_BY_PYTHON:
+        return gc.get_referrers(*targets)
+    gc.unfreeze()
+    try:
+        return gc.get_referrers(*targets)
+    finally:
+        gc.freeze()
 
 
 def _unsupported(name: str) -> RuntimeError:

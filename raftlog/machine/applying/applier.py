@@ -14,9 +14,8 @@ from typing import TypeVar
 import msgspec
 import xxhash
 
-# Calls import these two on first use, which spares clients. A node's files may have been replaced by then.
-import raftlog.machine.applying.plain_calls
-import raftlog.util.redirect  # noqa: F401
+# Calls import this on first use, which spares clients. A node's files may have been replaced by then.
+import raftlog.machine.applying.plain_calls  # noqa: F401
 from raftlog.core.deployment import MARK, Code, record_in
 from raftlog.core.entry import Command, CommandId, Entry, EntryKind, decode_commands
 from raftlog.core.group_list import GroupList

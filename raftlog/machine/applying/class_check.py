@@ -76,8 +76,8 @@ def _check_initial_values(machine: type[StateMachine], make: Callable[[], StateM
     names = () if machine._state is None else machine._state.names
     if found := find_varying_attribute(machine, make, names, needs_proof=True):
         raise MachineRefused(
-            f"{machine.__name__}.{found[0]} would begin with another value on each node, because {found[1]}: begin with "
-            "a constant such as None, and let a command set the real value"
+            f"{machine.__name__}.{found[0]} would begin with another value on each node, because {found[1]}: "
+            "begin with a constant such as None, and let a command set the real value"
         )
 
 

@@ -39,9 +39,8 @@ def call_directly(
     call: Callable[[], Any] = partial(function, machine, *args, **kwargs)
     if state is not None:
         call = partial(_run_transaction, state, function, machine, args, kwargs, contexts, is_query=is_query)
-    if (sandbox := sandbox_of(type(machine))) is None or (
-        contexts and contexts[0].level < SANDBOXES_COMMANDS
-    ):
+    cls: type = type(machine)
+    if (sandbox := sandbox_of(cls)) is None or (contexts and contexts[0].level < SANDBOXES_COMMANDS):
         return call()
     return sandbox.run_plain(contexts[0] if contexts else None, call, is_query=is_query)
 

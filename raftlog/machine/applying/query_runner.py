@@ -45,12 +45,10 @@ class QueryRunner:
 
         Use this for batches: setting up the isolation costs as much as a query.
         """
-        runner = self._runner
-        if runner.sandbox is None or runner.context.level < SANDBOXES_COMMANDS:
-            return self._isolation.run_queries(work, self._run_query)
-        return runner.sandbox.run_queries(
-            self._read_clocks, self._isolation.run_queries, work, self._run_query
-        )
+        run: Callable[..., R] = self._isolation.run_queries
+        if (sandbox := self._runner.sandbox) is None or self._runner.context.level < SANDBOXES_COMMANDS:
+            return run(work, self._run_query)
+        return sandbox.run_queries(self._read_clocks, run, work, self._run_query)
 
     def _read_clocks(self) -> tuple[Micros, Micros]:
         """Return the present time, as `Context.log_time` and `Context.monotonic` would give it."""

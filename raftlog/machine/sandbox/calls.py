@@ -11,7 +11,9 @@ from typing import Any, Final, TypeVar
 
 from raftlog.core.ids import Micros
 from raftlog.core.versions import SANDBOXES_COMMANDS
+from raftlog.machine.code.fingerprint import always_imported
 from raftlog.machine.protocols import KeepsFiles
+from raftlog.machine.sandbox.installation import install
 from raftlog.machine.sandbox.scope import (
     WRITE_FILE,
     Outside,
@@ -23,8 +25,11 @@ from raftlog.machine.sandbox.scope import (
     is_users,
     package_of,
 )
+from raftlog.machine.sandbox.sets import order_copies, order_unpacking
+from raftlog.machine.serialization import contains
 from raftlog.machine.state_machine import Context
 from raftlog.machine.tracking.undo_log import running
+from raftlog.machine.values.nodes import SET_TYPES
 
 R = TypeVar("R")
 
@@ -35,8 +40,8 @@ _WAIT_ADVICE: Final = (
     "instead of waiting"
 )
 _EFFECT_ADVICE: Final = (
-    "because every node would do that, and again in each replay. Pass outside data as an argument, and cause effects in "
-    "a handler of events (`raftlog docs events#side-effects`)"
+    "because every node would do that, and again in each replay. Pass outside data as an argument, and cause effects "
+    "in a handler of events (`raftlog docs events#side-effects`)"
 )
 
 
@@ -48,10 +53,6 @@ class Sandbox:
     """Runs the code of one class, so that equal logs give equal states."""
 
     def __init__(self, user_modules: frozenset[str], *, keeps_files: bool) -> None:
-        from raftlog.machine.sandbox.installation import (
-            install,  # ready-made classes need none of its imports
-        )
-
         install()
         self.user_modules = user_modules
         self.user_packages = {module.partition(".")[0] for module in user_modules} | {"__main__", "raftlog"}
@@ -78,15 +79,25 @@ class Sandbox:
 @cache
 def sandbox_of(machine: type) -> Sandbox | None:
     """Return the sandbox of a class, or None if all of its code is raftlog's."""
-    modules = set[str]()
-    cls: Any = machine
-    while cls is not None:
-        modules.update(base.__module__ for base in cls.__mro__)
-        cls = getattr(cls, "_predecessor", None)
+    classes: list[Any] = [machine]
+    while (predecessor := getattr(classes[-1], "_predecessor", None)) is not None:
+        classes.append(predecessor)
+    modules = {base.__module__ for cls in classes for base in cls.__mro__}
     not_users = ("raftlog", "statemachines", "builtins", "abc", "typing")
     users = frozenset(module for module in modules if module.partition(".")[0] not in not_users)
     keeps_files = issubclass(machine, KeepsFiles) and machine.use_scratch_folder.__module__ in users
-    return Sandbox(users, keeps_files=keeps_files) if users else None
+    if not users:
+        return None
+    if any(map(_stores_sets, classes)):
+        order_copies()
+        for module, source in always_imported(machine).items():
+            order_unpacking(module, source)
+    return Sandbox(users, keeps_files=keeps_files)
+
+
+def _stores_sets(machine: Any) -> bool:
+    plan = getattr(machine, "_raftlog_plan", None)
+    return plan is not None and any(contains(hint, SET_TYPES) for hint in plan.saved_types.values())
 
 
 def in_sandbox(machine: type, context: Context, work: Callable[..., R], /, *args: Any) -> R:
@@ -119,6 +130,7 @@ class _Commands(Scope, Outside):
     values that other code gets. States store these values, so no release may change how they are derived.
     """
 
+    orders_sets = True
     _source: Source
     """The function that is being called."""
     _stream: str
@@ -235,6 +247,8 @@ class _PlainCommand(_Commands):
 
 
 class _Queries(Scope, Outside):
+    orders_sets = True
+
     def __init__(self, sandbox: Sandbox, read_clocks: Callable[[], tuple[Micros, Micros]] | None) -> None:
         self._user_modules = sandbox.user_modules
         self._read_clocks = read_clocks

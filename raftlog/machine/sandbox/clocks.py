@@ -59,7 +59,7 @@ def _asctime(outside: Outside, original: Original, *moment: Any) -> Any:
 
 def _strftime(outside: Outside, original: Original, form: str, /, *moment: Any) -> Any:
     moment = moment or (_utc_time(outside),)
-    if isinstance(form, str) and "%s" in form:  # the C library would use the host's zone
+    if "%s" in str(form):  # the C library would use the host's zone
         seconds = str(calendar.timegm(moment[0]))
         form = "%%".join(part.replace("%s", seconds) for part in form.split("%%"))
     return original(form, *moment)

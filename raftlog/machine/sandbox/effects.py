@@ -68,7 +68,7 @@ _ALWAYS: Final = (
         _socket,
         "getaddrinfo gethostbyname gethostbyname_ex gethostbyaddr getnameinfo socketpair",
     ),
-    (_USE_NETWORK, _ssl._SSLSocket, "write"),
+    (_USE_NETWORK, _ssl._SSLSocket, "write"),  # type: ignore[attr-defined]
     (_START_PROCESS, posix, "system fork forkpty posix_spawn posix_spawnp execv execve"),
     (_START_PROCESS, _posixsubprocess, "fork_exec"),
     (_START_PROCESS, ProcessPoolExecutor, "submit"),

@@ -1,6 +1,5 @@
 """Redirects the functions of `clocks`, `randomness` and `effects`, once for each process."""
 
-import gc
 import os
 import random
 import threading
@@ -15,12 +14,10 @@ from raftlog.machine.sandbox.clocks import CLOCKS, DATETIME
 from raftlog.machine.sandbox.effects import EFFECTS, HOST_NAMES
 from raftlog.machine.sandbox.randomness import RANDOMNESS, route_shared_generator
 from raftlog.machine.sandbox.scope import Outside, Scope, Source, hook_for
-from raftlog.util.redirect import is_redirected, override, redirect, with_originals
+from raftlog.util.redirect import find_referrers, is_redirected, override, redirect, with_originals
 
 SOURCES: Final = (*CLOCKS, *RANDOMNESS, *EFFECTS, *HOST_NAMES)
 """All that the sandbox redirects. A Python may lack some of these functions."""
-_FROZEN_BY_PYTHON: Final = 1000
-"""More objects than Python itself freezes."""
 _lock = threading.Lock()
 
 
@@ -32,8 +29,9 @@ def install() -> None:
         RuntimeError: this Python does not let its functions be redirected.
     """
     with _lock:
-        if is_redirected(random.random):
+        if is_redirected(random.random):  # noqa: TID251
             return
+        _yield_to_time_machine()
         # A redirected function has another hash.
         supported = (
             os.supports_fd,
@@ -49,29 +47,31 @@ def install() -> None:
             functions.clear()
             functions.update(saved)
         route_shared_generator()
-        _yield_to_time_machine()
         _verify()
 
 
 def _redirect_source(source: Source, builtins: list[Any]) -> None:
-    wrap, member = partial(hook_for, source), vars(source.owner).get(source.name)
-    if type(member) is FunctionType and member.__module__ in (source.owner.__name__, "random"):
+    wrap, owner = partial(hook_for, source), source.owner
+    if isinstance(owner, type):
+        owner = _defining_class(owner, source.name)  # gevent replaces classes by subclasses
+    member = vars(owner).get(source.name)
+    if type(member) is FunctionType and member.__module__ in (owner.__name__, "random"):
         redirect(member, wrap)  # also for `random.gauss`, which is a bound method
-    elif isinstance(source.owner, type) and member is not None:
-        hook = override(source.owner, source.name, wrap)
+    elif isinstance(owner, type):
+        hook = override(owner, source.name, wrap)
         if type(member) is ClassMethodDescriptorType:
             # Each `default_factory=datetime.now` holds a function of its own.
             for bound in builtins:
-                if isinstance(cls := bound.__self__, type) and _inherits(cls, source):
+                if isinstance(cls := bound.__self__, type) and _defining_class(cls, source.name) is owner:
                     redirect(bound, _constant(MethodType(hook, cls)))
     else:
         for builtin in builtins:
-            if builtin.__self__ is (random._inst if source.owner is random else source.owner):
+            if builtin.__self__ is (random._inst if owner is random else owner):
                 redirect(builtin, wrap)
 
 
-def _inherits(cls: type, source: Source) -> bool:
-    return next((base for base in cls.__mro__ if source.name in vars(base)), None) is source.owner
+def _defining_class(cls: type, name: str) -> type:
+    return next((base for base in cls.__mro__ if name in vars(base)), cls)
 
 
 def _constant(function: Callable[..., Any]) -> Callable[[object], Callable[..., Any]]:
@@ -80,20 +80,18 @@ def _constant(function: Callable[..., Any]) -> Callable[[object], Callable[..., 
 
 def _builtins_by_name() -> dict[str, list[Any]]:
     """Find the built-in functions on the heap. Their modules will not do, because test tools replace them there."""
-    is_frozen = gc.get_freeze_count() > _FROZEN_BY_PYTHON
-    if is_frozen:
-        gc.unfreeze()
     found = dict[str, list[Any]]()
-    for builtin in gc.get_referrers(random._inst, *{source.owner for source in SOURCES}):
+    for builtin in find_referrers(random._inst, *{source.owner for source in SOURCES}):
         if type(builtin) is BuiltinFunctionType:
             found.setdefault(builtin.__name__, []).append(builtin)
-    if is_frozen:
-        gc.freeze()
     return found
 
 
 def _yield_to_time_machine() -> None:
-    """Let the library time-machine patch the original functions. It would crash on finding others."""
+    """Let the library time-machine patch the original functions. It would crash on finding others.
+
+    Its C module notes those functions when it is imported, so that must happen first.
+    """
     with suppress(ImportError):
         patcher = __import__("_time_machine")
         for name in ("patch", "patch_if_needed", "unpatch"):

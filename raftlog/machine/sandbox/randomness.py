@@ -54,7 +54,7 @@ def _uuid_by_time(outside: Outside, original: Any, *args: Any, **kwargs: Any) ->
 
 def route_shared_generator() -> None:
     """Let `choice`, `shuffle` and the others draw from the redirected functions, and not from their generator."""
-    _SHARED.random, _SHARED.getrandbits = random.random, random.getrandbits
+    _SHARED.random, _SHARED.getrandbits = random.random, random.getrandbits  # noqa: TID251
 
 
 _FUNCTIONS: Final[tuple[tuple[Any, str, Callable[..., Any]], ...]] = (

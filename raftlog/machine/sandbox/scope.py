@@ -2,7 +2,7 @@
 
 import sys
 import threading
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from functools import cache
 from random import Random
@@ -80,6 +80,9 @@ class Outside:
 
 class Scope:
     """A part of a thread's work, in which the redirected functions may behave differently."""
+
+    orders_sets = False
+    """Whether plain copies of stored sets are built from sorted members: see `sets`."""
 
     def run(self, work: Callable[..., R], /, *args: Any) -> R:
         """Run work in this scope. Other threads, and other greenlets of this thread, notice nothing."""
@@ -167,7 +170,7 @@ _FOR_USER: Final = (
 _OWN: Final = ("raftlog", "statemachines", "jepsen_like")
 
 
-def find_caller(source: Source, frame: FrameType | None, user_modules: Collection[str]) -> FrameType | None:
+def find_caller(source: Source, frame: FrameType | None, user_modules: frozenset[str]) -> FrameType | None:
     """Return the innermost frame outside the standard library, if the call is part of the user's work in this scope.
 
     `user_modules` are the user's even if they are installed, as are the other modules of their packages.
@@ -190,7 +193,7 @@ def find_caller(source: Source, frame: FrameType | None, user_modules: Collectio
     return None  # another greenlet
 
 
-def is_users(frame: FrameType, user_modules: Collection[str]) -> bool:
+def is_users(frame: FrameType, user_modules: frozenset[str]) -> bool:
     """Return whether a frame runs the user's own code."""
     return _role_of(frame.f_globals, user_modules) is _Role.USER
 
@@ -200,12 +203,12 @@ def package_of(frame: FrameType) -> str:
     return str(frame.f_globals.get("__name__")).partition(".")[0]
 
 
-def _role_of(names: Mapping[str, Any], user_modules: Collection[str]) -> _Role:
+def _role_of(names: Mapping[str, Any], user_modules: frozenset[str]) -> _Role:
     return _classify(str(names.get("__name__")), str(names.get("__file__")), user_modules)
 
 
 @cache
-def _classify(module: str, file: str, user_modules: Collection[str]) -> _Role:
+def _classify(module: str, file: str, user_modules: frozenset[str]) -> _Role:
     package = module.partition(".")[0]
     if module in user_modules:
         return _Role.USER

@@ -1,7 +1,7 @@
 """Finds a default or initial value that would differ between replicas, or between two starts of one replica.
 
-Two equal results prove nothing, as `random.choice` shows. So the code runs in a scope of the sandbox, which sees whether
-it reads the clock, randomness or the identity of its process, and which shows the second run another time.
+Two equal results prove nothing, as `random.choice` shows. So the code runs in a scope of the sandbox, which sees
+whether it reads the clock, randomness or the identity of its process, and which shows the second run another time.
 """
 
 import ast
@@ -86,7 +86,7 @@ class _Recorder(Scope, Outside):
         self.sources = set[str]()
 
     def outside_for(self, source: Source, frame: FrameType) -> Outside | None:
-        if find_caller(source, frame, (__name__,)) is None:
+        if find_caller(source, frame, frozenset((__name__,))) is None:
             return None
         self._source = source
         if source.kind is SourceKind.HOST:

@@ -28,8 +28,8 @@ class Plan:
     ) -> None:
         """`saving` is the `ClassState` of the annotated attributes, or None."""
         self._class = cls
-        self._saved_types: Mapping[str, Any] = {} if saving is None else saving.saved_types
-        hints = self.hints = {name: saving.hints[name] for name in self._saved_types if name not in ignored}
+        self.saved_types: Mapping[str, Any] = {} if saving is None else saving.saved_types
+        hints = self.hints = {name: saving.hints[name] for name in self.saved_types if name not in ignored}
         """The annotation of each attribute that is saved by its type."""
         self._bases = bases
         self.ignored = frozenset(ignored)
@@ -48,7 +48,7 @@ class Plan:
 
     def tracker_for(self, name: str, prototype: Any) -> Tracker:
         """Return the tracker of an annotated attribute, whose initial value is like `prototype`."""
-        node: Any = type_tree(self._saved_types[name])
+        node: Any = type_tree(self.saved_types[name])
         if prototype == () and get_origin(self.hints[name]) is Sequence:  # as `ClassState.assign` restores it
             node = shapes.VarTupleType(node.item_type)
         return self._builder.build(node, None if isinstance(prototype, tuple) else prototype)
