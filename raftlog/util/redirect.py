@@ -134,7 +134,7 @@ def _replace_code(function: FunctionType, wrap: Wrap) -> None:
     assert not function.__closure__, "a code object must have as many free variables as its function"
     assert not function.__kwdefaults__, "the keyword defaults hold the redirection"
     original = FunctionType(function.__code__, function.__globals__, function.__name__, function.__defaults__)
-    vars(function)["__wrapped__"] = original  # for `inspect.signature`
+    vars(function)["__wrapped__"] = original  # keeps the signature
     function.__kwdefaults__ = {"_redirected": wrap(original)}
     function.__code__ = forward.__code__.replace(co_name=function.__name__, co_qualname=function.__qualname__)
 

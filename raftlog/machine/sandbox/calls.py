@@ -142,7 +142,7 @@ class _Commands(Scope, Outside):
         self.may_change_files = sandbox.keeps_files
 
     def outside_for(self, source: Source, frame: FrameType) -> Outside | None:
-        if (caller := find_caller(source, frame, self._sandbox.user_modules)) is None:
+        if (caller := find_caller(frame, self._sandbox.user_modules, source)) is None:
             return None
         package = package_of(caller)
         self._source, self._stream = source, "" if package in self._sandbox.user_packages else package
@@ -254,7 +254,7 @@ class _Queries(Scope, Outside):
         self._read_clocks = read_clocks
 
     def outside_for(self, source: Source, frame: FrameType) -> Outside | None:
-        is_covered = source.kind is SourceKind.CLOCK and find_caller(source, frame, self._user_modules)
+        is_covered = source.kind is SourceKind.CLOCK and find_caller(frame, self._user_modules, source)
         return self if is_covered else None
 
     def wall_ns(self) -> int | None:

@@ -167,15 +167,20 @@ _FOR_USER: Final = (
     "raftlog.client.", "raftlog.machine.tracking.", "raftlog.machine.values.", "raftlog.machine.atomic.value_codec",
     "raftlog.machine.applying.partial_updates", "raftlog.machine.applying.mistyped_fields",
 )  # fmt: skip
+_OWN_IO: Final = (
+    "raftlog.machine.atomic.record_file", "raftlog.machine.saving.scratch_space", "raftlog.node.", "raftlog.server.",
+)  # fmt: skip
 _OWN: Final = ("raftlog", "statemachines", "jepsen_like")
 
 
-def find_caller(source: Source, frame: FrameType | None, user_modules: frozenset[str]) -> FrameType | None:
+def find_caller(
+    frame: FrameType | None, user_modules: frozenset[str], source: Source | None = None
+) -> FrameType | None:
     """Return the innermost frame outside the standard library, if the call is part of the user's work in this scope.
 
     `user_modules` are the user's even if they are installed, as are the other modules of their packages.
     """
-    if source.kind is SourceKind.CLOCK and frame is not None and package_of(frame) in _TIMEOUTS:
+    if source and source.kind is SourceKind.CLOCK and frame is not None and package_of(frame) in _TIMEOUTS:
         return None
     caller, is_users = None, False
     while frame is not None:
@@ -212,6 +217,8 @@ def _classify(module: str, file: str, user_modules: frozenset[str]) -> _Role:
     package = module.partition(".")[0]
     if module in user_modules:
         return _Role.USER
+    if module.startswith(_OWN_IO):
+        return _Role.LOCAL
     if package in _OWN:
         if module in (__name__, f"{__package__}.randomness"):  # these run `uuid1` on the caller's behalf
             return _Role.STANDARD

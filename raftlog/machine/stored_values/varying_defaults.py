@@ -11,6 +11,7 @@ import textwrap
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from random import Random
 from types import FrameType
 from typing import Any, Final, NamedTuple
 
@@ -18,6 +19,7 @@ from raftlog.machine.sandbox.scope import Outside, Scope, Source, SourceKind, fi
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.util.annotations import annotations_of
 
+_AS_USERS: Final = frozenset((__name__,))
 _SOME_TIME_NS: Final = 1_800_000_000 * 10**9
 _LATER_NS: Final = (((400 * 24 + 1) * 60 + 1) * 60 + 1) * 1_001_001_000
 """How much later the second run seems to be. Every field of a date then differs."""
@@ -42,7 +44,7 @@ class Samples(NamedTuple):
 def sample(make: Callable[[], Any], encode: Callable[[Any], Any] = lambda value: value) -> Samples:
     """Run `make` twice. An import or a finalizer that happens to run during one of the calls does not count."""
     early, late = _Recorder(0), _Recorder(_LATER_NS)
-    first, second = early.run(_call, make), late.run(_call, make)
+    first, second = early.run(early.call, make), late.run(late.call, make)
     return Samples(encode(first), encode(second), min(early.sources & late.sources, default=""))
 
 
@@ -68,11 +70,6 @@ def why_class_default_varies(cls: type, name: str) -> str:
     return ""
 
 
-def _call(make: Callable[[], Any]) -> Any:
-    """Call a function from a frame that counts as the user's, because the function may be built in."""
-    return make()
-
-
 class _Recorder(Scope, Outside):
     """Records the sources whose values a call uses, and moves its clocks."""
 
@@ -85,8 +82,29 @@ class _Recorder(Scope, Outside):
         self._now_ns = _SOME_TIME_NS + later_ns
         self.sources = set[str]()
 
+    def call(self, make: Callable[[], Any]) -> Any:
+        """Call a function, which may be built in, from a frame that counts as the user's."""
+
+        def on_event(frame: FrameType, event: str, function: Any) -> None:
+            # The sandbox does not see the generators that a program keeps for itself.
+            if event == "c_call" and isinstance(getattr(function, "__self__", None), Random):
+                if (
+                    function.__name__ in ("random", "getrandbits")
+                    and find_caller(frame, _AS_USERS) is not None
+                ):
+                    self.sources.add(f"Random.{function.__name__}")
+
+        earlier: Any = sys.getprofile()
+        sys.setprofile(on_event)
+        try:
+            return make()
+        finally:
+            sys.setprofile(earlier if callable(earlier) else None)
+            if hasattr(earlier, "enable"):  # cProfile
+                earlier.enable()
+
     def outside_for(self, source: Source, frame: FrameType) -> Outside | None:
-        if find_caller(source, frame, frozenset((__name__,))) is None:
+        if find_caller(frame, _AS_USERS, source) is None:
             return None
         self._source = source
         if source.kind is SourceKind.HOST:

@@ -1,4 +1,5 @@
 """A command that reaches outside fails and changes nothing, on a node and on a plain instance."""
+# ruff: noqa: S102, T201
 
 import asyncio
 import gc

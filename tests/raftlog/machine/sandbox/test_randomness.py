@@ -1,5 +1,5 @@
 """In a command, random values are equal on all replicas, differ between commands, and depend on the secret."""
-# ruff: noqa: PLW0108, TID251
+# ruff: noqa: PLW0108, S307, TID251
 
 import dataclasses
 import os

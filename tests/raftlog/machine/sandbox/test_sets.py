@@ -1,4 +1,5 @@
 """A plain copy of a stored set has the same order on a replica that was restored and on one that was not."""
+# ruff: noqa: PLW0108
 
 from random import Random
 

@@ -105,6 +105,8 @@ class ManualClock:
     def monotonic(self):
         return self.now
 
+    wall = monotonic
+
 
 class Driver:
     """Does for an `ApplyQueue` what its replica does."""
