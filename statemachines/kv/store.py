@@ -2,8 +2,7 @@
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from hashlib import blake2b
-from itertools import chain, islice
-from os.path import commonprefix
+from itertools import chain, islice, takewhile
 from typing import Any, ClassVar
 
 import msgspec
@@ -1193,7 +1192,8 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
                 self._remove(context, key)
             count = len(keys)
         else:
-            prefix = commonprefix((keys[0], keys[-1]))  # noqa: RUF071 - keys are no paths
+            pairs = takewhile(lambda pair: pair[0] == pair[1], zip(keys[0], keys[-1], strict=False))
+            prefix = "".join(character for character, _ in pairs)
             count = self.__delete_later(context, cut_keys(self._keys, keys), prefix, whole=False)
         del self.__leases[id]
         if id > 0:
