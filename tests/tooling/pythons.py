@@ -49,7 +49,7 @@ FEW_TESTS = (
     "tests/jepsen_like/user/test_simulate.py::test_a_command_that_writes_a_file_is_reported_and_writes_nothing",
     "tests/jepsen_like/user/test_simulate.py::test_afterwards_is_called_through_every_recovered_node",
 )
-FEW_TOOLS = ("hypothesis", "pydantic", "pytest")
+FEW_TOOLS = ("attrs", "hypothesis", "pydantic", "pytest")
 """Name prefixes of the development tools that `FEW_TESTS` need."""
 UNUSED_TOOLS = ("import-linter", "mypy", "pyarrow", "ruff", "types-")
 """Name prefixes of the large development tools that `TESTS` do not need."""
