@@ -15,6 +15,7 @@ from raftlog.core.ids import GroupId, Index, Micros
 from raftlog.core.raft import Raft
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.state_digests import state_digest
+from raftlog.machine.builtin.secret_table import has_calls
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import StateMachine
@@ -55,7 +56,7 @@ class StateDigests:
 
     def on_applied(self, entry: Entry, applier: Applier, *, recent: bool) -> None:
         """Start a digest if the applied entry requests one. `recent` is False for entries replayed at startup."""
-        if entry.kind is EntryKind.COMMANDS:
+        if has_calls(entry):
             self._changed = True
         elif entry.kind is EntryKind.NO_OP and entry.payload in (COMPARE, COMPARE_PARTS):
             self._due = self._context.clock.monotonic() + COMPARISON_INTERVAL

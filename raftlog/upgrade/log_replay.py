@@ -20,6 +20,7 @@ from raftlog.core.ids import NOTHING, EntryId, GroupId, Index, Micros
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import OldCodeUnusable
+from raftlog.machine.builtin.secret_table import has_calls
 from raftlog.machine.code.sources import BUNDLED, code_of
 from raftlog.machine.event import Position
 from raftlog.machine.local_failure import LocalFailure
@@ -254,7 +255,7 @@ class LogReplay:
                 step.checks_digests_after = UNCHECKED
         if is_no_op:
             self._follow_no_op(entry, outcome)
-        elif entry.kind is EntryKind.COMMANDS:
+        elif has_calls(entry):
             self._note_commands()
         return outcome
 

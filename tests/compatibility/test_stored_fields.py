@@ -24,6 +24,7 @@ STORED = """
     raftlog.machine.builtin.idempotency:_Chunk raftlog.machine.saving.stream_format:SnapshotHead
     raftlog.machine.builtin.sessions:_Row raftlog.machine.builtin.sessions:_OwnedRow
     raftlog.machine.builtin.timer_table:_Chunk raftlog.machine.builtin.shard_identity:_Chunk
+    raftlog.machine.builtin.secret_table:_Chunk
     raftlog.machine.builtin.outbox:_Chunk raftlog.core.deployment:Record raftlog.core.deployment:Switch
     raftlog.server.archive_registry:_Stored raftlog.storage.directory.new_addresses:NewAddresses
     raftlog.machine.atomic.table_stream:TableHead raftlog.machine.atomic.table_stream:_SavedIndex

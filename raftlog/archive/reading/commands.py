@@ -11,6 +11,7 @@ from raftlog.archive.moments import CommandRef, as_datetime
 from raftlog.archive.reading.history import MachineHistory
 from raftlog.archive.reading.past import Past, ReplayedEntry
 from raftlog.core.entry import Command, Entry
+from raftlog.machine.builtin.secret_table import without_secrets
 from raftlog.machine.builtin.tables import TABLES, display_name
 from raftlog.machine.calls import decode_result
 from raftlog.machine.errors import MachineError
@@ -65,7 +66,9 @@ class CommandFilter(msgspec.Struct, frozen=True, kw_only=True):
         ):
             return False
         wanted = self.text.casefold()
-        return not wanted or any(wanted in text.casefold() for text in _texts_of(command.body))
+        return not wanted or any(
+            wanted in text.casefold() for text in _texts_of(without_secrets(command).body)
+        )
 
 
 def _texts_of(body: bytes) -> Iterator[str]:
@@ -144,7 +147,7 @@ def describe(
         time=time,
         session=command.client_id,
         method=display_name(command),
-        arguments=[] if command.machine == SEAL else _arguments(command.body, method, kind),
+        arguments=[] if command.machine == SEAL else _arguments(without_secrets(command).body, method, kind),
         outcome="" if result is None else result.kind.name.lower(),
         answer=None if result is None else _plain_result(result, method),
     )

@@ -17,6 +17,7 @@ from raftlog.core.group_list import GroupList
 from raftlog.core.ids import GroupId
 from raftlog.core.membership import Membership, decode_membership
 from raftlog.core.persistent_state import HardState
+from raftlog.machine.builtin.secret_table import without_secrets
 from raftlog.machine.naming import group_label
 from raftlog.machine.seal import SEAL, describe_seal_change
 from raftlog.storage import Disk, LocalDisk
@@ -386,7 +387,8 @@ def _entry_fields(entry: Entry, *, payloads: bool) -> dict[str, object]:
                 fields["change"] = describe_seal_change(seals[-1].body)
             if payloads:
                 fields["bodies"] = [
-                    f"{command.client_id:x}/{command.sequence} {command.body!r}" for command in commands
+                    f"{command.client_id:x}/{command.sequence} {command.body!r}"
+                    for command in map(without_secrets, commands)
                 ]
         elif entry.kind is EntryKind.MEMBERSHIP:
             fields["voters"] = _voters(decode_membership(entry.payload))

@@ -24,6 +24,7 @@ from raftlog.core.membership_change import (
 from raftlog.core.ready import ChangeRefusal, ChangeRefused
 from raftlog.core.state import State
 from raftlog.core.status import PeerStatus
+from raftlog.core.versions import LOGS_SECRETS, Versions, common_versions
 
 
 class Reconfiguration:
@@ -236,6 +237,9 @@ class Reconfiguration:
                 supported_versions.append(progress.versions)
                 if progress.origin.code != self._state.origin.code:
                     calls = membership.calls
+        # A migration may generate random values, so the leader's first secret must come between the two steps.
+        if membership.versions.level < LOGS_SECRETS <= (level := common_versions(supported_versions).level):
+            supported_versions.append(Versions(level, membership.versions.command_version))
         # A class's new commands must not be admitted while a member holds back the version that has them.
         if any(offer.command_version < self._state.versions.command_version for offer in supported_versions):
             calls = membership.calls

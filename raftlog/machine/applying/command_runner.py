@@ -167,6 +167,7 @@ class CommandRunner:
         """Switch to other built-in tables. If the session table is new, call `replace_machine` next."""
         self.tables, self.sessions = tables, tables.sessions
         tables.shard_identity.attach(self.machine, self.context)
+        self.context._secret = tables.secrets.secret
 
     def replace_machine(self, machine: StateMachine, level: int) -> None:
         """Switch to another instance of the user's state machine, keeping the built-in tables."""
@@ -185,6 +186,7 @@ class CommandRunner:
             group=self._group, outlet=self.event_buffer, level=level, bind=self.sessions.bind
         )
         self.tables.shard_identity.attach(machine, self.context)
+        self.context._secret = self.tables.secrets.secret
         self.set_level(level)
 
     def set_level(self, level: int) -> None:
@@ -280,7 +282,7 @@ class CommandRunner:
     def _run_one(self, command: Command, ordinal: int, index: Index, results: list[Result]) -> None:
         """Filter one command through the session table, dispatch it to its state machine, and append its result."""
         # Not even the session table may change: the children have copies of it, and take the retry.
-        if self.seal is not None and (command.client_id or not runs_under_seal(command)):
+        if self.seal is not None and (command.client_id or not runs_under_seal(command, self.seal)):
             results.append(SEALED)
             return
         self.context.ordinal = ordinal

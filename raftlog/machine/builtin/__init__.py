@@ -6,4 +6,5 @@
 - `outbox`: the events that handlers have yet to take.
 - `groups`: the list of groups.
 - `shard_identity`: a shard's numbers.
+- `secret_table`: the bytes behind random values, and the hash seed.
 """

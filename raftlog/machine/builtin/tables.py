@@ -11,9 +11,10 @@ from typing import Any, Final, TypeAlias, cast
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId
-from raftlog.core.versions import DECLARES_SHARDS, HAS_HANDLERS, HAS_TIMERS, MANY_GROUPS
+from raftlog.core.versions import DECLARES_SHARDS, HAS_HANDLERS, HAS_TIMERS, LOGS_SECRETS, MANY_GROUPS
 from raftlog.machine.builtin.groups import Groups
 from raftlog.machine.builtin.outbox import Outbox, is_chunk_of_outbox
+from raftlog.machine.builtin.secret_table import SECRETS, SecretTable, is_chunk_of_secrets
 from raftlog.machine.builtin.sessions import SessionLimits, Sessions
 from raftlog.machine.builtin.shard_identity import (
     SHARD_IDENTITY,
@@ -22,7 +23,7 @@ from raftlog.machine.builtin.shard_identity import (
     may_change_user_state,
 )
 from raftlog.machine.builtin.timer_table import Timers, describe_timer_command, is_chunk_of_timers
-from raftlog.machine.seal import SEAL, describe_seal_change
+from raftlog.machine.seal import SEAL, Seal, describe_seal_change
 from raftlog.machine.state_machine import GROUPS, OUTBOX, SESSIONS, TIMERS
 from raftlog.machine.typed_machine import Machine, method_name_in
 
@@ -49,6 +50,8 @@ class BuiltinTable:
     is_inherited: bool
     """Whether a split passes the table to the children. If so, a seal freezes the table, and the parent drops it in
     the end. Otherwise the table keeps running in the parent, and the children begin with an empty table."""
+    outlives_split: bool = False
+    """Whether the parent keeps an inherited table too, and runs its commands again once the split has finished."""
     changes_user_state: Callable[[bytes], bool] = lambda body: False
     """Recognizes the commands that a seal must reject although the table is not inherited."""
     divide: Callable[[Any, Callable[[bytes], bool]], None] = lambda table, owns_call: None
@@ -123,6 +126,18 @@ _DECLARED: Final = (
         label="shard",
         is_internal=lambda method: True,
     ),
+    BuiltinTable(
+        number=SECRETS,
+        make=lambda limits: SecretTable(),
+        level=LOGS_SECRETS,
+        digest_name="secrets",
+        is_own_chunk=is_chunk_of_secrets,
+        is_inherited=True,
+        outlives_split=True,  # group 0 has the hash seed of the whole cluster
+        label="secret",
+        shown_arguments=0,
+        is_internal=lambda method: True,
+    ),
 )
 TABLES: Final[Mapping[int, BuiltinTable]] = {table.number: table for table in _DECLARED}
 """The built-in tables by number, in the order of their chunks in a snapshot."""
@@ -146,6 +161,7 @@ class Tables:
         self.timers = cast("Timers", self[TIMERS])
         self.outbox = cast("Outbox", self[OUTBOX])
         self.shard_identity = cast("ShardIdentity", self[SHARD_IDENTITY])
+        self.secrets = cast("SecretTable", self[SECRETS])
 
     def __getitem__(self, number: int) -> Machine:
         return self._by_number[number]
@@ -192,7 +208,11 @@ class Tables:
 
     def after_split(self, *, of_child: bool) -> "Tables":
         """Return the undivided tables of a child, or else those that the parent keeps. All others are empty."""
-        kept = {number: self[number] for number, table in TABLES.items() if table.is_inherited == of_child}
+        kept = {
+            number: self[number]
+            for number, table in TABLES.items()
+            if table.is_inherited == of_child or table.outlives_split
+        }
         return Tables(self._limits, kept)
 
     def divide(self, owns_call: Callable[[bytes], bool]) -> None:
@@ -201,10 +221,12 @@ class Tables:
             table.divide(self[number], owns_call)
 
 
-def runs_under_seal(command: Command) -> bool:
+def runs_under_seal(command: Command, seal: Seal) -> bool:
     """Return whether a sealed group still runs a command that has no session."""
     if (table := TABLES.get(command.machine)) is None:
         return command.machine == SEAL
+    if table.outlives_split:
+        return seal.is_released
     return not (table.is_inherited or table.changes_user_state(command.body))
 
 

@@ -5,7 +5,7 @@
 - `dry_runs`: lets a state machine try a command before the command enters the log.
 - `command_versions`: rejects commands that some members could not apply.
 - `signature_check`: rejects calls whose caller has another class than the one that would run them.
-- `shard_declaration`: writes a shard's numbers to its log.
+- `shard_declaration`, `secret_declaration`: write a shard's numbers, and a leader's secret, to the log.
 - `handler_gate`: declares the handlers of events, and pushes back when their backlog is full.
 - `scheduled_commands`: the commands that the leader proposes for timers and session expiry.
 - `replica_reads`, `read_queue`: reads that wait for a read index.

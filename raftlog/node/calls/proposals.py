@@ -31,6 +31,7 @@ from raftlog.node.calls.error_replies import ErrorReplies, reject_all
 from raftlog.node.calls.forwarding import ForwardDeduplicator, Forwards, reply_to
 from raftlog.node.calls.handler_gate import HandlerGate
 from raftlog.node.calls.leader_feed import LeaderFeed
+from raftlog.node.calls.secret_declaration import SecretDeclaration
 from raftlog.node.calls.shard_declaration import NumbersDeclaration, ShardDeclaration
 from raftlog.node.context import GroupContext
 from raftlog.node.limits import NodeLimits
@@ -111,6 +112,7 @@ class ProposalQueue:
         self.handlers = HandlerGate(
             raft, self._applier, errors, lambda: history_of(context.cluster_id, group)
         )
+        self._secret = SecretDeclaration(context, raft, self._applier)
         self._numbers = NumbersDeclaration(raft, self._applier, lambda: context.wal.listed)
         self._shard = ShardDeclaration(raft, self._applier, lambda: context.wal.listed)
         self._arrivals = ForwardDeduplicator()
@@ -347,7 +349,9 @@ class ProposalQueue:
         )
 
     def propose_declarations(self, now: Micros) -> Busy | NoSpace | NotLeader | None:
-        """Propose the due declarations of shard and handlers. Return why other commands may not follow, or None."""
+        """Propose the due declarations of secret, shard and handlers. Return why no command may follow, or None."""
+        if self._secret.may_be_due and (refused := self._declare(self._secret, now)):
+            return refused
         if self._numbers.may_be_due and (refused := self._declare(self._numbers, now)):
             return refused
         if self._shard.may_be_due and (refused := self._declare(self._shard, now)):
@@ -357,7 +361,7 @@ class ProposalQueue:
         return None
 
     def _declare(
-        self, gate: HandlerGate | NumbersDeclaration | ShardDeclaration, now: Micros
+        self, gate: HandlerGate | NumbersDeclaration | SecretDeclaration | ShardDeclaration, now: Micros
     ) -> Busy | NoSpace | NotLeader | None:
         if (due := gate.due_declaration()) is None:
             return None

@@ -21,11 +21,12 @@ from raftlog.core.deployment import (
     deployment_after,
     record_in,
 )
-from raftlog.core.entry import Entry, EntryKind
+from raftlog.core.entry import Entry
 from raftlog.core.ids import EntryId, Index, Micros, NodeId
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.machine.applying.group_state import RestoredState
+from raftlog.machine.builtin.secret_table import has_calls
 from raftlog.machine.event import Emitted
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
@@ -116,7 +117,7 @@ class _Replay:
 
     def advance(self, entry: Entry) -> None:
         """Note the next entry. One without commands is as well verified as the entry before it."""
-        if entry.kind is EntryKind.COMMANDS:
+        if has_calls(entry):
             self._last_command = entry.index
         else:
             self.results_to += self.results_to == entry.index - 1

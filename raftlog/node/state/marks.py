@@ -21,12 +21,13 @@ from raftlog.core.deployment import (
     encode_record,
     record_in,
 )
-from raftlog.core.entry import Entry, EntryKind
+from raftlog.core.entry import Entry
 from raftlog.core.ids import EntryId, Index, Micros, NodeId, Term
 from raftlog.core.persistent_state import Recovered
 from raftlog.core.raft import Raft
 from raftlog.core.ready import Proposed
 from raftlog.machine.applying.state_parts import digest_for_mark
+from raftlog.machine.builtin.secret_table import has_calls
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_kinds import traits_of
@@ -139,7 +140,7 @@ class Marks:
     def note_commands(self, entries: Sequence[Applied], now: Micros) -> None:
         """Note the commands of a time slice, before anything uses the state that they have left."""
         for applied in entries:
-            if applied.entry.kind is EntryKind.COMMANDS:
+            if has_calls(applied.entry):
                 if applied.entry.index > self._replay.verify_to:
                     self._last_command = applied.entry.index
                 self._changed_at, self.has_no_past = self._changed_at or now, False

@@ -35,6 +35,7 @@ _HOUSEKEEPING = {
     "handler skip": "an operator skips an event",
     "handler remove": "an operator removes a handler",
     "handler resume": "handlers resume",
+    "secret declare": "the leader renews the secret behind random values",
     "shard declare": "the shard learns its number",
     "shard record": "the shard begins to check its keys",
     "Timers.tick": "the clock of the timers advances",
