@@ -44,6 +44,7 @@ from raftlog.node.membership.removal import EXIT_CODE
 from raftlog.node.results import REPLAY_DIFFERS_TEXT
 from raftlog.storage.directory.identity import nesting_warning
 from raftlog.storage.local_disk import is_locked
+from raftlog.util import hash_seed
 from raftlog.util.clock import SystemClock, keep_time_running, monotonic_seconds
 from raftlog.util.event_loop import require_asyncio
 from raftlog.util.first_run import OUTPUT_FILE, OUTPUT_VARIABLE
@@ -673,7 +674,12 @@ class LocalCluster:
         """Return whether the supervisor starts a node again after its exit."""
         return self._restarts and node.should_run and node is not self._on_trial
 
+    def _choose_hash_seed(self) -> None:
+        """Give the next processes the cluster's hash seed, so that they need not restart for it."""
+        self.variables.update(hash_seed.variables_for_nodes(self.directory.glob("*/")))
+
     def _start(self, node: NodeProcess) -> None:
+        self._choose_hash_seed()
         flags = list(self._flags)
         if accepted := self._accepted_codes():
             flags += ["--accept-code", accepted]

@@ -163,19 +163,18 @@ def start_module(
 ) -> "subprocess.Popen[bytes]":
     """Run a module in a new interpreter, with the environment of a node, and out of reach of Ctrl-C."""
     return subprocess.Popen(
-        [
-            sys.executable,
-            "-P",
-            "-m",
-            module,
-            *arguments,
-        ],  # -P: the working directory only if it is in our path
+        module_command(module, arguments),
         env=node_environment(variables),
         stdin=subprocess.PIPE,
         stdout=stdout,
         stderr=stderr,
         process_group=0,
     )
+
+
+def module_command(module: str, arguments: Sequence[str]) -> list[str]:
+    """Return the command line that runs a module. The working directory is importable only if it is in our path."""
+    return [sys.executable, "-P", "-m", module, *arguments]
 
 
 def node_environment(variables: Mapping[str, str]) -> dict[str, str]:

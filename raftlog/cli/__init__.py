@@ -7,7 +7,7 @@
 - `output`, `terminal`, `waits`: text, JSON, tables, progress bars, and what a command is waiting for.
 - `machines`, `machine_choice`: importing state machine classes, and selecting one of a cluster's state machines.
 - `node_output`, `reload`: what `raftlog cluster` shows of the user's code, and its `--reload`.
-  `forked_nodes`: its quick start.
+  `forked_nodes`: its quick start. `early_restart`: the hash seed of a node.
 - `archive_options`, `past_queries`, `history_format`: support for the commands that read an archive.
 - `local_nodes`, `stopped_node`: access to the nodes of `raftlog cluster` and to a stopped node's data directory.
 - `reference`: the help texts and docstrings that `raftlog docs` searches.
@@ -18,6 +18,8 @@ import atexit
 import gc
 import os
 from collections.abc import Sequence
+
+from raftlog.cli.early_restart import restart_if_needed
 
 # gRPC would log the errors that we report to standard error a second time. It reads this when it is imported.
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
@@ -35,6 +37,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
     Example:
         main(["status", "127.0.0.1:7001", "--json"])
     """
+    if arguments is None:
+        restart_if_needed()
     # Garbage collection during imports and at exit would take a quarter of the run time of `raftlog kv get`.
     gc.set_threshold(_YOUNG_THRESHOLD)
     atexit.register(gc.freeze)

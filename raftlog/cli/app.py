@@ -16,6 +16,7 @@ from raftlog import __version__
 from raftlog.cli.exit_codes import CommandFailed, Exit, exit_code_of
 from raftlog.cli.plugins import _BUNDLED_PLUGINS, plugin_command, plugins
 from raftlog.cli.plugins import ENTRY_POINT_GROUP as ENTRY_POINT_GROUP
+from raftlog.util import hash_seed
 from raftlog.util.process_exit import exit_despite_threads
 from raftlog.util.text import printable
 
@@ -178,6 +179,8 @@ def run(arguments: list[str]) -> int:
         return code if isinstance(code, int) else Exit.OK
     except (click.Abort, KeyboardInterrupt):
         return Exit.INTERRUPTED
+    except hash_seed.RestartWanted as wanted:
+        hash_seed.restart(wanted.seed, wanted.flags)
     except Exception as raised:  # noqa: BLE001 - every error ends as one sentence and an exit code
         error, invocation = raised, invocation or _new_invocation()
         if isinstance(raised, ExceptionGroup) and not raised.message and len(raised.exceptions) == 1:

@@ -1,7 +1,7 @@
 """Starts the first nodes of `raftlog cluster` as forks of that command, so that raftlog is imported once.
 
-Forks share a hash seed, which would hide a class that depends on the order of a set. So only a cluster of ready-made
-classes starts this way.
+Forks share the addresses of objects and whatever a module has computed at its import, which would hide a class that
+depends on those. So only a cluster of ready-made classes starts this way.
 """
 
 import gc
@@ -17,7 +17,8 @@ from pathlib import Path
 from typing import BinaryIO, NamedTuple, NoReturn
 
 from raftlog.admin.local_cluster import LocalCluster
-from raftlog.admin.node_process import Process, node_environment
+from raftlog.admin.node_process import Process, module_command, node_environment
+from raftlog.util import hash_seed
 from raftlog.util.fork_safety import is_grpc_running
 from raftlog.util.worker.process import read_frame, write_frame
 
@@ -107,6 +108,7 @@ def _become_node(requests: int, others: Sequence[int]) -> NoReturn:
                 os.dup2(file.fileno(), 2)
             os.environ.clear()
             os.environ.update(environment)
+            hash_seed.claim(module_command("raftlog", arguments))
             code = import_module("raftlog.cli.app").run(list(arguments))
     except BaseException:  # noqa: BLE001 - the child must never return into the parent's code
         traceback.print_exc()

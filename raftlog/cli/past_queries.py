@@ -18,6 +18,7 @@ from raftlog.cli.plugins import plugin_command
 from raftlog.machine.calls import is_query, method_named
 from raftlog.machine.older_json import decode_arguments, result_json
 from raftlog.machine.typed_machine import Machine
+from raftlog.util import hash_seed
 from raftlog.util.text import describe_error, printable
 
 FindPast = Callable[[str], Past[Any]]
@@ -54,6 +55,8 @@ def run_query(words: Sequence[str], find_past: FindPast, *, json: bool) -> None:
     command = _ARCHIVE_ONLY_COMMANDS.get(words[0]) or plugin_command(words[0])
     if command is None:
         raise click.UsageError(f"{words[0]!r} cannot run on an archive: use sql, kv, topics, call or python")
+    if words[0] not in _ARCHIVE_ONLY_COMMANDS:
+        hash_seed.forbid_restart()  # the command may read its standard input first
     invocation = Invocation(past=lambda kind: PastClient(find_past(kind)), debug=root.obj.debug)
     with command.make_context(
         f"raftlog at ... {words[0]}", [*words[1:], *["--json"] * json], obj=invocation

@@ -14,6 +14,7 @@ entry is committed, `ApplyQueue` applies it, and `ProposalQueue` delivers each r
 - `replica_health`, `readiness`: whether a replica runs and has caught up, and whether the node carries its share.
 - `node_health`: whether the node serves.
 - `conditions`, `report`, `skipped_checks`: what components report to operators, and the checks that could not run.
+- `hash_seeds`: the hash seed of the cluster, and that of this process.
 - `group_manager`: opening and closing groups.
 - `calls/`, `rejection_types`: pending commands and reads, and the reasons to reject them.
 - `applying/`, `state_comparison`: running the state machine, and comparing its state with other replicas.

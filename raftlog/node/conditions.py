@@ -119,6 +119,8 @@ class Notice(StrEnum):
     VALUES_DROPPED = auto()
     """A deployment has dropped attributes. `raftlog accept` ends this notice."""
     # Of the node.
+    AWAITS_RESTART = auto()
+    """The node has learned the cluster's hash seed, and restarts by itself when its turn comes."""
     FOLLOWER_DISK_FULL = auto()
     """The disk of one of this leader's followers is full."""
     JOINING = auto()

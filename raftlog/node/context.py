@@ -12,6 +12,7 @@ from raftlog.machine.applying.group_state import RestoredState
 from raftlog.node.codes import Codes
 from raftlog.node.digest_budget import DigestBudget
 from raftlog.node.fork import Forker
+from raftlog.node.hash_seeds import HashSeeds
 from raftlog.node.log_writer import LogWriter
 from raftlog.node.offload import Offload
 from raftlog.node.replay import SnapshotBuilder
@@ -58,6 +59,7 @@ class NodeContext(Protocol):
     """Whether some callers may not read all stored data."""
     started_at: Micros
     """The wall-clock time at which the node was started."""
+    hash_seeds: HashSeeds
     digest_budget: DigestBudget
     skipped_checks: SkippedChecks
     failpoints: Failpoints
@@ -145,6 +147,7 @@ class GroupContext:
         self.count_crossings = node.count_crossings
         self.awaits_deployment = node.awaits_deployment
         self.has_unserved_group = node.has_unserved_group
+        self.hash_seeds = node.hash_seeds
         self.digest_budget = node.digest_budget
         self.skipped_checks = node.skipped_checks
         self.failpoints = node.failpoints

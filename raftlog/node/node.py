@@ -35,6 +35,7 @@ from raftlog.node.disk_health import DiskMonitor
 from raftlog.node.drain import Drain
 from raftlog.node.fork import Forker
 from raftlog.node.group_manager import EndedLogs, GroupManager, Layout, LoadMachine, RemoveEnded, load_nothing
+from raftlog.node.hash_seeds import HashSeeds
 from raftlog.node.limits import NodeLimits
 from raftlog.node.log_writer import LogWriter
 from raftlog.node.membership.leadership_transfer import TransferFailed, TransferOutcome
@@ -153,6 +154,7 @@ class Node:
         codes: Codes | None = None,
         explains_faults: bool = False,
         has_access_list: bool = False,
+        hash_seeds: HashSeeds | None = None,
     ) -> None:
         """Prepare the node; `async with` starts it.
 
@@ -201,6 +203,7 @@ class Node:
                 replays old commands.
             explains_faults: callers get the text and the line of an undeclared exception.
             has_access_list: callers get no text that may quote stored data, not even with `explains_faults`.
+            hash_seeds: the hash seed of this process. Without it, the node neither offers nor obeys a seed.
 
         Raises:
             ValueError: the node belongs to no cluster, or the log has a group without a state machine.
@@ -266,6 +269,8 @@ class Node:
         self._background_tasks: Tasks = {}
         # Open the groups that the caller gave state machines for, then those in the cluster's group list.
         self._replicas = Replicas()
+        self.hash_seeds = hash_seeds or HashSeeds()
+        self.hash_seeds.replicas = self._replicas
         wal.yield_space(self._why_tables_need_space)
         self._drain = Drain(self, self._replicas, self.transfer, on_event)
         self._followers: dict[GroupId, PlacementFollower] = {}
@@ -341,7 +346,7 @@ class Node:
             self._replicas,
             self.machines,
             self.counts,
-            reporters=(self.membership_watch, self.peers, self.disk, self.machines),
+            reporters=(self.membership_watch, self.peers, self.disk, self.machines, self.hash_seeds),
             check_needs_leader=self.health.check_needs_leader,
         )
         # Callers know only the node. Binding its components' methods saves a call on each request.
@@ -833,6 +838,7 @@ class Node:
         self.placer.start_if_needed()
         self.splits.start_if_needed()
         self._hold_level()
+        self.hash_seeds.update()
         # When the cluster's committed membership changes, let the other groups follow the change.
         meta_state = self._replicas[META_GROUP].raft.state
         if self._followers:

@@ -16,6 +16,8 @@ from raftlog.node.state.standing import Standing
 _LEADERLESS_TIMEOUTS = 10
 """Election timeouts after startup for which a placed group without a leader keeps the node from serving."""
 
+STOPPING = "the node is stopping"
+
 
 class HealthMonitor:
     """Judges the whole node from its replicas, its disk and its membership, and reports each change.
@@ -76,7 +78,7 @@ class HealthMonitor:
     def why_not_ready(self) -> str:
         """Return why the node does not serve or does not carry its share of the replicas, or "" if it does both."""
         if self._drain.has_begun:
-            reason = "the node is stopping"
+            reason = STOPPING
         elif self._membership_watch.joining:
             reason = "the node is not a member yet"
         elif self.serving:

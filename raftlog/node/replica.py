@@ -460,6 +460,7 @@ class Replica:
     def _on_applied(self, entries: Sequence[Applied], now: Micros) -> None:
         if self._misplaced_keys.is_enabled:
             self._misplaced_keys.scan_if_changed()
+        self.context.hash_seeds.learn(self.applier.tables.secrets.hash_seed)
         for applied in entries:
             if self._failpoints.armed:
                 self._failpoints.hit_now("applying.before_report")

@@ -2,7 +2,8 @@
 
 Start reading at `server`, which wires the other modules together.
 
-- Lifecycle: `options`, `context`, `data_directory`, `enrollment`, `node_runner`, `startup_progress`, `readdress`.
+- Lifecycle: `options`, `context`, `data_directory`, `enrollment`, `node_runner`, `startup_progress`, `readdress`,
+  `restart_turn`.
 - The host: `ports` and `listener`, which simulations replace, and `memory_watch`.
 - Users' classes: `machine_loader` imports them, and `upgrade_check` compares a changed class with its predecessor.
 - Shards: `declared_layouts` checks the configured numbers, and `splitting` has the dry runs and trials of splits.

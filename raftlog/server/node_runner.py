@@ -1,6 +1,7 @@
 """Builds a server's `Node` and runs it, from the moment the node belongs to a cluster until the server stops."""
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
 from itertools import compress
 
@@ -17,6 +18,7 @@ from raftlog.server.handlers.runner import HandlerRunner
 from raftlog.server.listener import Listener
 from raftlog.server.memory_watch import fit_default_quotas
 from raftlog.server.readdress import agree_on_new_addresses
+from raftlog.server.restart_turn import wait_for_turn
 from raftlog.server.services import EventService, Service
 from raftlog.server.services.gateway import SILENCE_SECONDS, Gateway
 from raftlog.server.splitting.trials import SplitTrials
@@ -45,6 +47,9 @@ class NodeRunner:
         self._running: asyncio.Task[None] | None = None
         self.node: Node | None = None
         self._handlers: HandlerRunner | None = None
+        self._is_seed_known = asyncio.Event()
+        self.on_restart_due: Callable[[int], None] = lambda seed: None
+        """Called with the cluster's hash seed when the process should stop, and start again with that seed."""
         folder = context.ports.sources_folder(context.directory.folder)
         self._upgrade_checks = (
             None
@@ -161,6 +166,7 @@ class NodeRunner:
             explains_faults=options.explains_faults,
             has_access_list=self._context.access.restricted,
             codes=ports.codes(directory.folder, self._mark_in_force),
+            hash_seeds=ports.hash_seeds(lambda seed: self._is_seed_known.set()),
         )
 
     def _mark_in_force(self, group: GroupId) -> None:
@@ -212,6 +218,7 @@ class NodeRunner:
         self._handlers.start()
         context.start.checked_groups = 0, sum(len(check.pending) for check in self._pending_checks)
         background = [context.tasks.create_task(context.start.report_replay(node), name="start")]
+        background.append(context.tasks.create_task(self._adopt_hash_seed(node), name="hash seed"))
         if context.ports.memory_use() is not None:
             background.append(context.tasks.create_task(fit_default_quotas(context, node), name="quotas"))
         if node.new_addresses.moves:
@@ -226,6 +233,27 @@ class NodeRunner:
             task.cancel()
         await asyncio.wait(background)
         await trials.close()
+
+    async def _adopt_hash_seed(self, node: Node) -> None:
+        await self._is_seed_known.wait()
+        context, seeds = self._context, node.hash_seeds
+        try:
+            await context.ports.store_hash_seed(seeds.of_cluster)
+        except OSError as error:
+            context.log(
+                f"cannot store the cluster's hash seed, so starts take longer: {error}", level="warning"
+            )
+        if seeds.awaits_restart:
+            async with context.operator() as operator:
+                await wait_for_turn(node, operator)
+            context.log("restarts with the cluster's hash seed")
+            self.on_restart_due(seeds.of_cluster)
+        elif seeds.own != seeds.of_cluster:
+            context.log(
+                "runs with another hash seed than its cluster, so sets have another order here: see `raftlog docs "
+                "frameworks#embed-a-node`",
+                level="warning",
+            )
 
     async def _readdress(self, node: Node) -> None:
         async with self._context.operator() as operator:

@@ -19,6 +19,7 @@ from raftlog.node import Node
 from raftlog.node.applying.machine_thread import Runner, ThreadRunner
 from raftlog.node.codes import Codes
 from raftlog.node.fork import Forker, ProcessForker
+from raftlog.node.hash_seeds import HashSeeds
 from raftlog.node.offload import Offload, ThreadOffload
 from raftlog.node.replay import ReplaySnapshotBuilder, SnapshotBuilder
 from raftlog.server.access import Access
@@ -34,6 +35,7 @@ from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.transport.client.link import Dialer
 from raftlog.transport.tls_reload import OutgoingTls
 from raftlog.upgrade.stored_codes import StoredCodes
+from raftlog.util import hash_seed
 from raftlog.util.clock import Clock
 from raftlog.util.process_limits import MemoryUse, memory_use
 
@@ -155,6 +157,16 @@ class Ports:
     def snapshot_builder(self, folder: Path | None, clock: Clock) -> SnapshotBuilder | None:
         """Return what makes snapshots in a subprocess. `folder` is the data directory's path."""
         return None if folder is None else ReplaySnapshotBuilder(folder, entropy=clock.entropy)
+
+    def hash_seeds(self, on_known: Callable[[int], None]) -> HashSeeds:
+        """Return the hash seed of this process. An embedded node offers its cluster the seed of its operator."""
+        if self._owns_process and hash_seed.may_restart():
+            return HashSeeds(hash_seed.secret(), may_restart=True, on_known=on_known)
+        return HashSeeds(hash_seed.current(), on_known=on_known)
+
+    async def store_hash_seed(self, seed: int) -> None:
+        """Keep the cluster's hash seed for the next start. Raises OSError."""
+        await asyncio.to_thread(hash_seed.write, self._options.data_dir, seed)
 
     def watchdog(self, node: Node) -> AbstractContextManager[object]:
         """Return a context manager that logs the node's slow commands and queries."""

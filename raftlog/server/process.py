@@ -21,8 +21,10 @@ from raftlog.server.options import ServeOptions
 from raftlog.server.server import Server
 from raftlog.storage import DiskError, LogDamaged, StorageRefused
 from raftlog.transport.tls import BadTlsFiles
+from raftlog.util.hash_seed import RestartWanted
 from raftlog.util.picklable_error import Portable
 from raftlog.util.process_limits import raise_file_limit
+from raftlog.util.startup import default_sigterm_handler
 from raftlog.util.text import describe_error, error_location
 from raftlog.util.tracebacks import leaf_errors
 from raftlog.util.units import to_seconds
@@ -63,6 +65,7 @@ def run(options: ServeOptions, *, log_json: bool = False, parent_fd: int | None 
         parent_fd: a pipe whose other end the parent process holds. The server stops when the pipe closes.
 
     Raises:
+        RestartWanted: the server has stopped, and must start again with its cluster's hash seed.
         ServerFailed: the server failed to start or stopped on an error.
     """
     sys.setswitchinterval(_SWITCH_SECONDS)
@@ -70,35 +73,57 @@ def run(options: ServeOptions, *, log_json: bool = False, parent_fd: int | None 
     configure_logging(as_json=log_json, name=options.display_name)
     if rules := options.failpoints.rules:
         log_warning("FAILPOINTS ARE ARMED: this node fails on purpose", rules="; ".join(map(str, rules)))
+    stop = _Stop()
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            runner.run(_serve(options, parent_fd))
+            ports = runner.run(_serve(options, parent_fd, stop))
     except (Exception, BaseExceptionGroup) as error:
         raise ServerFailed(first_cause(error)) from error
+    if stop.hash_seed:
+        # From here on a signal ends the process, as it does during any start.
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, default_sigterm_handler())
+        if not stop.signals:
+            raise RestartWanted(stop.hash_seed, ports)
 
 
-async def _serve(options: ServeOptions, parent_fd: int | None) -> None:
-    stop = _Stop()
+async def _serve(options: ServeOptions, parent_fd: int | None, stop: "_Stop") -> list[str]:
+    """Serve until `stop` is set. Return the flags that name the ports, which the cluster and its clients now know."""
     _install_signal_handlers(stop)
     if parent_fd is not None:
         _watch_parent(parent_fd, stop, to_seconds(options.drain_seconds) + _ORPHAN_SECONDS)
     async with AsyncExitStack() as stack:
         server = Server(options, on_event=log_event, owns_process=True)
+        server._on_restart_due = stop.for_restart
         try:
             async with asyncio.timeout(None) as stop.start:
                 await stack.enter_async_context(server)
         except TimeoutError:
             log_event("stopped before it had started", {})
-            return
+            return []
         async with GcTuner():
             log_event("listening", {"address": str(server.address), "pid": os.getpid()})
             await stop.wait()
+        ports = {"--listen": server.address, "--http": server.http_address}
+    return [f"{flag}={address}" for flag, address in ports.items() if address is not None]
 
 
 class _Stop(asyncio.Event):
     """The shutdown event. Setting it also aborts the startup, which may spend minutes reading the log."""
 
     start: asyncio.Timeout | None = None
+    hash_seed = 0
+    """The seed with which the process starts again, unless it has also received a signal."""
+    signals = 0
+
+    def for_restart(self, hash_seed: int) -> None:
+        if not self.is_set():
+            self.hash_seed = hash_seed
+            self.set()
+
+    def hang_up(self) -> None:
+        self.hash_seed = 0
+        self.set()
 
     def set(self) -> None:
         super().set()
@@ -107,18 +132,18 @@ class _Stop(asyncio.Event):
                 self.start.reschedule(0)
 
 
-def _install_signal_handlers(stop: asyncio.Event) -> None:
+def _install_signal_handlers(stop: _Stop) -> None:
     """Stop cleanly on the first SIGTERM or SIGINT, and exit at once on the second.
 
     This avoids `add_signal_handler`, because uvloop reports a signal twice if it arrives while another signal is
     handled.
     """
-    loop, received = asyncio.get_running_loop(), list[int]()
+    loop = asyncio.get_running_loop()
 
     def stop_or_exit(number: int, _: FrameType | None) -> None:
-        if received:
+        if stop.signals:
             os._exit(128 + number)
-        received.append(number)
+        stop.signals += 1
         with suppress(RuntimeError):  # the loop has ended by itself
             loop.call_soon_threadsafe(stop.set)
 
@@ -126,7 +151,7 @@ def _install_signal_handlers(stop: asyncio.Event) -> None:
         signal.signal(number, stop_or_exit)
         signal.siginterrupt(number, False)
     in_terminal = sys.stderr.isatty()  # check now: after a hangup, isatty() is false
-    loop.add_signal_handler(signal.SIGHUP, stop.set if in_terminal else _ignore_hangup)
+    loop.add_signal_handler(signal.SIGHUP, stop.hang_up if in_terminal else _ignore_hangup)
 
 
 def _ignore_hangup() -> None:

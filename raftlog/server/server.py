@@ -70,6 +70,7 @@ class Server:
     - `sys.setswitchinterval(0.0005)` and uvloop make the node faster. `raftlog serve` uses both.
     - A full garbage collection pauses the node in proportion to the size of the heap. To keep the pauses short, wrap
       the program in `async with raftlog.node.gc_tuning.GcTuner():`.
+    - Sets have the same order on all nodes only if you start every process with the same secret `PYTHONHASHSEED`.
     - The server raises `threading.stack_size`, because SQLite can recurse deeply. This uses address space, not memory.
     - Once an hour, the node forks to compute a digest of its state. The node captures the state on the event loop
       instead if a command or query is running, or if NumPy is loaded, because OpenBLAS deadlocks when a process
@@ -118,6 +119,7 @@ class Server:
         self._front_ends: list[FrontEndPort] = []
         self._runner: NodeRunner | None = None
         self._enrollment: Enrollment
+        self._on_restart_due: Callable[[int], None] = lambda seed: None
 
     # -- for the program that runs the server
 
@@ -237,6 +239,7 @@ class Server:
             stack.push_async_callback(self._port.close)
             self._port.bind()
             runner = self._runner = NodeRunner(self._context, self._port)
+            runner.on_restart_due = self._on_restart_due
             self._enrollment = Enrollment(
                 self._context, runner, self.advertised, self._port.admission.early_callers.values
             )

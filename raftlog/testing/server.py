@@ -18,6 +18,7 @@ from raftlog.core.ids import ClusterId, GroupId
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
 from raftlog.node.codes import Codes
+from raftlog.node.hash_seeds import HashSeeds
 from raftlog.node.offload import Offload
 from raftlog.node.replay import SnapshotBuilder
 from raftlog.server.access import Access, Caller, Permit
@@ -85,6 +86,8 @@ class SimPorts(Ports):
         self.declared_codes: Codes = SimCodes()
         """The host's classes. A later process can run them in a helper if it gets the same object."""
         self.free_bytes: Callable[[], int | None] = lambda: None
+        self.hash_seed: int | None = None
+        """The hash seed that the process pretends to have, or None if the process cannot restart."""
 
     def open_disk(self) -> Disk:
         return self.disk
@@ -147,6 +150,12 @@ class SimPorts(Ports):
 
     def snapshot_builder(self, folder: Path | None, clock: Clock) -> SnapshotBuilder | None:
         return self.builder
+
+    def hash_seeds(self, on_known: Callable[[int], None]) -> HashSeeds:
+        return HashSeeds(self.hash_seed or 0, may_restart=self.hash_seed is not None, on_known=on_known)
+
+    async def store_hash_seed(self, seed: int) -> None:
+        """Do nothing: whoever starts the next process sets its `hash_seed`."""
 
     def watchdog(self, node: Node) -> AbstractContextManager[object]:
         return nullcontext()

@@ -25,9 +25,11 @@ import msgspec
 from raftlog.core.deployment import Code
 from raftlog.core.entry import Entry
 from raftlog.core.ids import Index
+from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.code.dependencies import environment_of
+from raftlog.machine.code.sources import Source, pin_for_good, sources_of
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import USER_ERRORS
@@ -36,9 +38,17 @@ from raftlog.machine.taking_over.old_state import OldState, Progress, Setup
 from raftlog.machine.undo import Undo
 from raftlog.upgrade.source_store import CodeUnusable, load_stored_class
 from raftlog.upgrade.stepping import LocalState, Outcome, Step
+from raftlog.util import hash_seed
 from raftlog.util.resource_errors import one_thread_executor
 from raftlog.util.text import describe_error
-from raftlog.util.worker import Importable, ParentProcess, Worker, WorkerEnded, load_machine_factory
+from raftlog.util.worker import (
+    Importable,
+    ParentProcess,
+    Worker,
+    WorkerEnded,
+    describe_machine,
+    load_machine_factory,
+)
 from raftlog.util.worker.calls import Call, Response, dispatch, request_types
 
 T = TypeVar("T")
@@ -86,8 +96,10 @@ class _UndoResult(msgspec.Struct, frozen=True, tag=True):
 _spares: list[tuple[Worker, ExitStack]] = []
 
 
-def _new_worker() -> Worker:
-    return Worker((sys.executable, "-m", __name__), hash_seed=1, own_group=True)
+def _new_worker(seed: int = 0) -> Worker:
+    return Worker(
+        (sys.executable, "-m", __name__), hash_seed=seed or hash_seed.current() or 1, own_group=True
+    )
 
 
 def start_spare_helper() -> None:
@@ -100,16 +112,26 @@ def start_spare_helper() -> None:
 class HelperProcess:
     """A helper process, which starts with its first state and is killed when its last state is closed."""
 
-    def __init__(self, stored: Path | None, spec: str) -> None:
+    def __init__(self, stored: Path | None, spec: str, seed: int = 0) -> None:
+        """The process gets the hash seed `seed`, or else that of this process."""
         self._stored = "" if stored is None else str(stored.absolute())
         self._spec = spec
         self._stack: ExitStack | None
-        self._worker, self._stack = _spares.pop() if _spares else (_new_worker(), None)
+        self._worker, self._stack = _spares.pop() if _spares and not seed else (_new_worker(seed), None)
         self._thread = one_thread_executor("old code")
         self._numbers = count()
         self._handles: set[int] = set()
         self._calling = threading.Lock()
         self.has_ended = False
+
+    def load(self, machine: type[StateMachine]) -> None:
+        """Import a class as this process has it, instead of a stored class. Raises NotImportable or OldCodeUnusable."""
+        importable, sources = describe_machine(machine), sources_of(machine).modules
+        if importable.module == "__main__":
+            sources = ()
+        elif sources:  # the files may have changed, or be gone
+            importable = Importable(importable.module, importable.path)
+        self.call(Call(_States.load, -1, importable, sources))
 
     async def open(self, setup: Setup) -> "ProcessHelper":
         """Create a state in the process. Raises OldCodeUnusable or OSError."""
@@ -225,13 +247,23 @@ class ProcessHelper:
 class HelperState:
     """One group's state in a `HelperProcess`, with the blocking methods of `LocalState`. They raise OldCodeUnusable."""
 
-    def __init__(self, process: HelperProcess, setup: Setup) -> None:
-        assert setup.code is not None, "a helper runs one code"
-        self.code = setup.code
+    def __init__(self, process: HelperProcess, setup: Setup, twin: Applier | None = None) -> None:
+        code = setup.code if twin is None else twin.gate.code
+        assert code is not None, "a helper runs one code"
+        self.code = code
+        self.twin = twin
+        """The parent's applier with the same class, if the helper is needed only for its hash seed."""
         self._process = process
+        self._setup = setup
         self._handle = process.open_blocking(setup)
 
+    def sibling(self, folder: Path) -> "HelperState":
+        """Create another initial state with the same class."""
+        return HelperState(self._process, msgspec.structs.replace(self._setup, folder=str(folder)), self.twin)
+
     def step(self, step: Step, undo: Undo | None = None, commands: object = None) -> Outcome:
+        if self.twin is not None:
+            step = msgspec.structs.replace(step, checks_code=self.twin.gate.checks_code)
         return self._process.call(Call(_States.step, self._handle, step, undo is not None), undo)
 
     def dependencies(self) -> Mapping[str, str]:
@@ -311,6 +343,10 @@ class _States:
         self._writing: dict[int, Iterator[bytes | SharedFile]] = {}
         self._sent_files: dict[int, list[SharedFile]] = {}
         """The files of the last written snapshot, which exist only as long as these objects."""
+
+    def load(self, handle: int, importable: Importable, sources: Sequence[Source]) -> None:
+        pin_for_good(sources)
+        self._make = load_machine_factory(importable)
 
     def open(self, handle: int, setup: Setup, stored: str, spec: str) -> None:
         """Create a state. `stored` is the folder of the sources, or empty for a ready-made class."""

@@ -33,6 +33,8 @@ from raftlog.machine.undo import Undo
 from raftlog.node.results.expected_results import describe_changes
 from raftlog.upgrade.helper import HelperProcess, HelperState
 from raftlog.upgrade.stepping import LocalState, Outcome, Step
+from raftlog.util import hash_seed
+from raftlog.util.worker import NotImportable
 
 Pieces: TypeAlias = Callable[[], Iterable[bytes | SharedFile]]
 """A snapshot's stream that can be read repeatedly."""
@@ -42,6 +44,11 @@ FindSources: TypeAlias = Callable[[GroupId, Code, Path], tuple[Path, str] | None
 UNCHECKED: Index = sys.maxsize
 """The value of `LogReplay.checks_digests_after` that ignores all digests."""
 _BEFORE_OPEN = "before-open-entry"
+
+_SEED_REMEDY = (
+    f"Start this program with {hash_seed.VARIABLE} set to the number in the file `{hash_seed.FILE}` of a node's data "
+    "directory, or use the `raftlog` command"
+)
 
 
 class ForeignState(NamedTuple):
@@ -55,6 +62,10 @@ class DigestsDiffer(Exception):
     """A replay contradicts the digests in the log. The state is intact, and the entry has not begun."""
 
 
+class HashSeedUnavailable(OldCodeUnusable):
+    """No process could replay the entries under the cluster's hash seed. The message names the remedy."""
+
+
 class OldCodes:
     """The helper processes for stored sources, which replays share: a reentrant context manager."""
 
@@ -62,7 +73,7 @@ class OldCodes:
         self._find = find
         self._lock = threading.RLock()
         self._users = 0
-        self._processes: dict[Code, HelperProcess] = {}
+        self._processes: dict[tuple[Code, int], HelperProcess] = {}
 
     def __enter__(self) -> Self:
         with self._lock:
@@ -75,17 +86,17 @@ class OldCodes:
             while self._processes and not self._users:
                 self._processes.popitem()[1].stop()
 
-    def open(self, setup: Setup) -> HelperState:
-        """Create an initial state under the code in `setup`. Raises OldCodeUnusable."""
+    def open(self, setup: Setup, seed: int = 0) -> HelperState:
+        """Create an initial state under the code in `setup`, and under a hash seed. Raises OldCodeUnusable."""
         code = setup.code
         assert code is not None, "the caller's own class needs no process"
         with self._lock, tempfile.TemporaryDirectory(dir=setup.folder or None) as scratch:
-            if (process := self._processes.get(code)) is not None and not process.has_ended:
+            if (process := self._processes.get((code, seed))) is not None and not process.has_ended:
                 return HelperState(process, setup)
             if not code.id and code.spec.partition(".")[0] in BUNDLED:
-                process = HelperProcess(None, code.spec)
+                process = HelperProcess(None, code.spec, seed)
             elif code.id and (found := self._find(setup.group, code, Path(scratch))) is not None:
-                process = HelperProcess(*found)
+                process = HelperProcess(*found, seed)
             else:
                 raise OldCodeUnusable("its sources were not found")
             try:
@@ -93,7 +104,7 @@ class OldCodes:
             except BaseException:
                 process.stop()
                 raise
-            self._processes[code] = process
+            self._processes[code, seed] = process
             return state
 
 
@@ -102,6 +113,9 @@ class LogReplay:
 
     If that code is not available, the caller's class *stands in*. Its results must then match the log's digests, and
     `doubts` says what no digest has confirmed.
+
+    If the log names another hash seed than this process has, a command of the command line starts again with that seed.
+    In any other program, a helper with that seed runs the class, and `applier` is a copy of the helper's state.
 
     Methods raise `OldCodeUnusable` if a helper fails, and otherwise what those of `Applier` raise.
     """
@@ -142,6 +156,10 @@ class LogReplay:
         self._before_open: Iterable[bytes | SharedFile] = ()
         """A helper's state before the open entry, because a half applied entry cannot be in a snapshot."""
         self._copied_at: Position | None = None
+        self._hash_seed = 0
+        """The seed that the log has demanded, if this process has another seed."""
+        self._twins: dict[type[StateMachine], HelperProcess] = {}
+        """The processes that run the caller's classes under that seed."""
         self._stands_in_for: Code | None = None
         self.why_standing_in = ""
         """Why a helper could not run the last code for which the caller's class has stood in."""
@@ -195,6 +213,8 @@ class LogReplay:
         if self._state is not self._own_state:
             self._state.close()
         self._own_state.close()
+        while self._twins:
+            self._twins.popitem()[1].stop()
         (self._folder / _BEFORE_OPEN).unlink(missing_ok=True)
 
     # -- going forward
@@ -239,7 +259,9 @@ class LogReplay:
             if step.until is not None and isinstance(self._state, HelperState):
                 self._before_open = _SavedStream(self._folder / _BEFORE_OPEN, self._state.write())
             outcome = self._state.step(step, self.undo, commands)
-            if outcome.next_code is not None:
+            if outcome.needed_hash_seed:
+                self._move_to_hash_seed(outcome.needed_hash_seed)
+            elif outcome.next_code is not None:
                 self._switch_to(outcome.next_code)
             elif not outcome.difference:
                 break
@@ -304,6 +326,29 @@ class LogReplay:
         own.gate.checks_code, self._stands_in_for = True, None
         return ""
 
+    def _move_to_hash_seed(self, seed: int) -> None:
+        """Give the state to a process that has the same code, and this hash seed."""
+        if hash_seed.may_restart() and not hash_seed.secret():
+            raise hash_seed.RestartWanted(seed)
+        if isinstance(state := self._state, HelperState) and seed == self._hash_seed:
+            raise OldCodeUnusable(f"its process ignores the cluster's hash seed. {_SEED_REMEDY}")
+        self._hash_seed = seed
+        if isinstance(state, HelperState):
+            self._move_to(self._open_helper(state.code))
+            return
+        applier, gate = state.applier, state.applier.gate
+        machine, code = applier.class_versions.newest, gate.code if gate.checks_code else None
+        setup = Setup(applier.group, code, applier.first_versions, folder=str(self._new_folder()))
+        try:
+            if machine not in self._twins:
+                process = self._twins[machine] = HelperProcess(None, "", seed)
+                process.load(machine)
+            self._move_to(HelperState(self._twins[machine], setup, applier))
+        except (NotImportable, OldCodeUnusable, OSError) as error:
+            raise HashSeedUnavailable(
+                f"its commands need the cluster's hash seed, and no other process can run them: {error}. {_SEED_REMEDY}"
+            ) from error
+
     def _move_to(self, state: LocalState | HelperState) -> None:
         if state is self._state:
             return
@@ -325,7 +370,7 @@ class LogReplay:
         assert self._old_codes is not None, "helpers are allowed"
         own = self.own
         return self._old_codes.open(
-            Setup(own.group, code, own.first_versions, folder=str(self._new_folder()))
+            Setup(own.group, code, own.first_versions, folder=str(self._new_folder())), self._hash_seed
         )
 
     def _new_folder(self) -> Path:
@@ -336,7 +381,7 @@ class LogReplay:
     @property
     def local(self) -> Applier:
         """The applier in this process, whose state is outdated while a helper runs the log."""
-        return self._state.applier if isinstance(self._state, LocalState) else self.own
+        return self._state.applier if isinstance(self._state, LocalState) else self._state.twin or self.own
 
     @property
     def applier(self) -> Applier:
@@ -346,16 +391,19 @@ class LogReplay:
         if self._copied_at != self.position:
             self._copy(state)
             self._copied_at = self.position
-        return self.own
+        return self.local
 
     def _copy(self, state: HelperState) -> None:
-        source = state if self._open_step is None else self._open_helper(state.code)
+        source = state if self._open_step is None else state.sibling(self._new_folder())
         try:
             if self._open_step is not None:
                 source.restore(self._before_open)
                 step = msgspec.structs.replace(self._open_step, until=self.position.ordinal)
                 source.step(step)
                 source.step(Step(None, truncates=True))
+            if state.twin is not None:
+                state.twin.restore(source.write())
+                return
             taken = Takeover(self.own, accepts_loss=True, only_reads=True).restore(source.write())
         finally:
             if source is not state:
@@ -377,8 +425,14 @@ class LogReplay:
             if self.deployment is not None and not self.own.gate.code.may_run(self.deployment.code)
             else None
         )
-        if pieces is None and isinstance(self._state, HelperState) and self.applied != NOTHING:
-            pieces = self._state.write
+        state = self._state
+        if (
+            pieces is None
+            and isinstance(state, HelperState)
+            and state.twin is None
+            and self.applied != NOTHING
+        ):
+            pieces = state.write
         return None if pieces is None else ForeignState(StreamReader(pieces()).head(), pieces)
 
     # -- what is not verified

@@ -42,6 +42,7 @@ from raftlog.upgrade.replay import RecordedCommand, Recording, Replayer, ReplayR
 from raftlog.upgrade.report import describe
 from raftlog.upgrade.schema import Schema
 from raftlog.upgrade.source_store import CodeUnusable, load_stored_class
+from raftlog.util import hash_seed
 from raftlog.util.process_exit import exit_despite_threads
 from raftlog.util.text import describe_error
 from raftlog.util.worker import ParentProcess, Worker, WorkerEnded, load_machine_factory
@@ -50,7 +51,7 @@ from raftlog.util.worker.calls import Call, Response, dispatch, request_types
 T = TypeVar("T")
 
 _HASH_SEED = 1
-"""The hash seed of both processes, so that hash order cannot look like an effect of the change."""
+"""The hash seed of both processes if the node has none, so that hash order cannot look like a change of the class."""
 
 
 MAX_SNAPSHOT_BYTES = 64 << 20
@@ -373,7 +374,7 @@ class VersionProcess:
         """Whether the process has failed to start, or has exited without responding."""
         self._worker = Worker(
             (sys.executable, "-c", f"from {__name__} import main; main()"),
-            hash_seed=_HASH_SEED,
+            hash_seed=hash_seed.current() or _HASH_SEED,
             own_group=True,
         )
 

@@ -8,7 +8,7 @@ from raftlog.core.deployment import Code, Deployment, Marked
 from raftlog.core.entry import Command, CommandId, Entry, EntryKind
 from raftlog.core.ids import Index
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.faults import OtherCode, ReplayDiffers
+from raftlog.machine.applying.faults import OtherCode, OtherHashSeed, ReplayDiffers
 from raftlog.machine.applying.state_parts import AttributeDigest, digest_attributes
 from raftlog.machine.code.dependencies import inputs, libraries
 from raftlog.machine.event import Emitted
@@ -16,6 +16,7 @@ from raftlog.machine.result import Result
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.state_kinds import discard_machine
 from raftlog.machine.undo import Undo
+from raftlog.util import hash_seed
 
 
 class Step(msgspec.Struct, array_like=True, gc=False):
@@ -30,10 +31,12 @@ class Step(msgspec.Struct, array_like=True, gc=False):
     skipped: tuple[CommandId, ...] = ()
     checks_digests_after: Index = 0
     digests_attributes: bool = False
+    checks_code: bool | None = None
+    """The new value of `CodeGate.checks_code`, if any."""
 
 
 class Outcome(msgspec.Struct, array_like=True, gc=False):
-    """The outcome of a `Step`. With `next_code` or `difference`, the entry was refused and the state is unchanged."""
+    """The outcome of a `Step`. With `next_code`, `difference` or `needed_hash_seed`, the entry has not begun."""
 
     results: Sequence[Result] = ()
     emitted: Sequence[Emitted] = ()
@@ -47,6 +50,7 @@ class Outcome(msgspec.Struct, array_like=True, gc=False):
     difference: str = ""
     """How the state contradicts the digests in the entry."""
     results_differ: bool = False
+    needed_hash_seed: int = 0
 
 
 class LocalState:
@@ -54,6 +58,7 @@ class LocalState:
 
     def __init__(self, applier: Applier) -> None:
         self.applier = applier
+        applier.hash_seed = hash_seed.current()
         applier.gate.digests_mark = lambda index: index > applier.gate.checks_digests_after
 
     def step(
@@ -65,10 +70,14 @@ class LocalState:
             applier.begin_undo(undo)
         if entry is not None:
             applier.skipped, applier.gate.checks_digests_after = step.skipped, step.checks_digests_after
+            if step.checks_code is not None:
+                applier.gate.checks_code = step.checks_code
             try:
                 applier.begin(entry, commands)
             except OtherCode as refusal:
                 return Outcome(next_code=refusal.needed)
+            except OtherHashSeed as other:
+                return Outcome(needed_hash_seed=other.needed)
             except ReplayDiffers as error:
                 own = applier.digest if applier.gate.marked is None else applier.gate.marked.results
                 return Outcome(difference=str(error), results_differ=error.marked.results not in (None, own))

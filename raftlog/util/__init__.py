@@ -12,6 +12,7 @@
 - `picklable_error`, `resource_errors`: exceptions that cross processes; exhausted threads and file descriptors.
 - `first_run`, `tracebacks`, `waiting`: what people see of the user's code, of its exceptions, and of long waits.
 - `redirect`: replaces a built-in function, also for code that already refers to it.
+- `hash_seed`: the seed behind the order of sets, and the restart with another seed.
 - `log_events`: the stable names of log events.
 - `failpoints`: fault injection for tests.
 - `lazy_import`, `aliases`, `alias_table`: lazy package attributes; old import paths and names.

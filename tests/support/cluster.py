@@ -181,6 +181,10 @@ class Host:
         self.skipped: Mapping[GroupId, Sequence[CommandId]] = {}
         self.free_bytes: int | None = None
         self.codes = SimCodes()
+        self.hash_seed: int | None = None
+        """The hash seed of the next process; None for an embedded node."""
+        self.wanted_hash_seed = 0
+        """The seed with which the running process has asked to be restarted, or 0."""
         self.rules = ""
         """The failpoints of the next start, in the notation of `raftlog.util.failpoints`."""
         self.on_hit: OnHit | None = None
@@ -258,6 +262,8 @@ class Host:
         self.server = SimServer(
             options, _HostPorts(world, self), clock=world.clock, on_event=partial(world.note, self.name)
         )
+        self.wanted_hash_seed = 0
+        self.server._on_restart_due = partial(setattr, self, "wanted_hash_seed")
         async with self.server:
             self.node = self.server.node
             self._up.set()
@@ -323,6 +329,7 @@ class _HostPorts(SimPorts):
         self.builder = world.snapshot_builder
         self.free_bytes = lambda: host.free_bytes
         self.declared_codes = host.codes
+        self.hash_seed = host.hash_seed
 
     def create_node(self, *, machines: Mapping[GroupId, object], **arguments: Any) -> Node:
         """Create the node with the cluster's `machine`, which may be a factory instead of a class."""

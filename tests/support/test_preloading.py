@@ -32,11 +32,13 @@ def test_a_node_has_its_process_id_and_exit_status(tmp_path, environ, is_fork):
         assert not Path(f"/proc/{node.process.pid}").exists()
 
 
-def test_three_nodes_have_three_hash_seeds(tmp_path, monkeypatch):
+def test_nodes_share_a_parent_and_other_programs_have_three_hash_seeds(tmp_path, monkeypatch):
     monkeypatch.delenv("PYTHONHASHSEED", raising=False)
     (tmp_path / "seeded.py").write_text("print(hash('text'))")
-    command = "serve", "--data-dir", tmp_path / "data", "--machine", "seeded:Missing"
-    assert len({int(process(*command, environ={"PYTHONPATH": str(tmp_path)}).out) for _ in range(3)}) == 3
+    serve = "serve", "--data-dir", tmp_path / "data", "--machine", "seeded:Missing"
+    for command, count in (serve, 1), (("call", "--machine", "seeded:Missing"), 3):
+        runs = [process(*command, environ={"PYTHONPATH": str(tmp_path)}) for _ in range(3)]
+        assert len({int(run.out) for run in runs}) == count
 
 
 def test_a_module_that_shadows_a_preloaded_module_is_imported(tmp_path):

@@ -30,6 +30,7 @@ from jepsen_like.real.nodes.child_process import ChildProcess
 from jepsen_like.real.system import HostFailed
 from raftlog.core.ids import Micros
 from raftlog.server.internal_errors import STRICT_VARIABLE
+from raftlog.util import hash_seed
 from raftlog.util.worker import refuse_if_importing
 
 COMMAND = (sys.executable, "-m", "jepsen_like.real.nodes.node_process")
@@ -108,7 +109,7 @@ class Host(ChildProcess):
                 stdout=PIPE,
                 stderr=log,
                 process_group=0,
-                env=self._environment,
+                env={**self._environment, **hash_seed.variables_for_nodes(self.directory.parent.glob("*/"))},
             )
         self._response_reader = asyncio.create_task(
             self._read_responses(self._process), name=f"answers of {self.name}"

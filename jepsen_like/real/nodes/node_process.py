@@ -64,6 +64,7 @@ from raftlog.server.terminal import ShownRecords, connect_terminal, log_stream
 from raftlog.storage import Disk
 from raftlog.storage.local_disk import LocalDisk
 from raftlog.testing.volatile_disk import UnsyncedDisk, VolatileDisk
+from raftlog.util import hash_seed
 from raftlog.util.clock import SystemClock
 from raftlog.util.failpoints import BadRule, Failpoints
 
@@ -252,6 +253,7 @@ def log_event(text: str, fields: Mapping[str, object]) -> None:
 
 def main(node: type[NodeProcess] = NodeProcess) -> None:
     """Run the node that the `Setting` on the command line describes."""
+    hash_seed.claim()
     setting = msgspec.json.decode(sys.argv[1], type=Setting)
     if setting.broken:
         NODES[setting.broken]()

@@ -34,6 +34,7 @@ from raftlog.machine.undo import CommandIds, OriginalRun, UndoneRun
 from raftlog.upgrade.diff import Differ, Difference
 from raftlog.upgrade.replay import Answer, answer_of
 from raftlog.upgrade.schema import Schema, schema_of
+from raftlog.util import hash_seed
 from raftlog.util.process_exit import exit_despite_threads
 from raftlog.util.worker import ParentProcess, Worker, WorkerEnded
 
@@ -285,7 +286,7 @@ def archived_run(
     command = sys.executable, "-c", f"from {__name__} import main; main()"
     with (
         tempfile.TemporaryDirectory(prefix="raftlog-", dir=scratch) as folder,
-        Worker(command, hash_seed=1) as worker,
+        Worker(command, hash_seed=hash_seed.current() or 1) as worker,
     ):
         worker.send(_Job(files.store.place, files.keys.secrets, group, start, end, checked, folder))
         yield _RemoteRun(worker)

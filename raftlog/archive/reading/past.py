@@ -33,7 +33,14 @@ from raftlog.machine.state_machine import AnswerBeside, AnswerLater, ApplyStoppe
 from raftlog.machine.undo import Undo
 from raftlog.server.build_info import runtime
 from raftlog.storage.snapshots import Manifest
-from raftlog.upgrade.log_replay import UNCHECKED, DigestsDiffer, ForeignState, LogReplay, OldCodes
+from raftlog.upgrade.log_replay import (
+    UNCHECKED,
+    DigestsDiffer,
+    ForeignState,
+    HashSeedUnavailable,
+    LogReplay,
+    OldCodes,
+)
 
 M = TypeVar("M", bound=StateMachine)
 P = ParamSpec("P")
@@ -283,6 +290,8 @@ class Past(Generic[M]):
             raise ReplayFailed(
                 f"{name} differs from its state in the cluster: {error}{self._cause}; --unchecked skips this check"
             ) from error
+        except HashSeedUnavailable as error:
+            raise ReplayFailed(f"{name}: {error}") from error
         except OldCodeUnusable as error:
             raise ReplayFailed(f"{name}: the archived code has failed: {error}") from error
         except LocalFailure as error:

@@ -213,6 +213,7 @@ def command(
         supervised=True,
         on_event=print_note,
     )
+    cluster._choose_hash_seed()  # a reload starts processes ahead of their nodes
     try:
         if faults:
             # The laboratory has its own node program, so that `raftlog serve` contains no way to inject a fault.

@@ -29,6 +29,7 @@ from raftlog.cli.past_queries import QUERIES_HELP, FindPast, run_query
 from raftlog.cli.terminal import print_note
 from raftlog.machine.call_errors import ArgumentsRefused, CallError
 from raftlog.machine.errors import MachineError
+from raftlog.util import hash_seed
 from raftlog.util.timestamps import Day
 
 _FAILURE_PREFIX = "it fails: "
@@ -103,6 +104,7 @@ def list_command(
         start = start or Moment((archive.history.as_time(until).time or max(ends, default=0)) - _HOUR)
         for past_command in archive.commands(start, until, invocation.machine, **filters):
             bar.hide()
+            hash_seed.forbid_restart()
             click.echo(
                 encode_json(past_command) if invocation.json else format_command(past_command, whole=whole)
             )

@@ -43,6 +43,7 @@ from raftlog.server.server import refuse_optimised
 from raftlog.server.terminal import connect_terminal
 from raftlog.storage import DiskError, DiskFull, LocalDisk, LogDamaged
 from raftlog.storage.errors import SnapshotLost
+from raftlog.util import hash_seed
 from raftlog.util.failpoints import Action
 from raftlog.util.text import NotText, decode_text, read_file
 
@@ -359,6 +360,10 @@ def command(
             "--learner and --replace need --join instead of --cluster. Once the node has joined, you can return to "
             "--cluster, which keeps a learner a learner"
         )
+    hash_seed.restart_for_node(options["data_dir"])
+    if (http_fd := options["http_fd"]) is not None:  # the server closes its descriptor, and may start again
+        os.set_inheritable(http_fd, False)
+        options["http_fd"] = os.dup(http_fd)
     try:
         refuse_optimised()
         is_local = connect_terminal(log_warning)
@@ -388,6 +393,10 @@ def command(
         raise CommandFailed(str(error)) from error
     try:
         run(served, log_json=log_json, parent_fd=parent_fd)
+    except hash_seed.RestartWanted:
+        if http_fd is not None:
+            os.set_inheritable(http_fd, True)
+        raise
     except ServerFailed as error:
         raise _exit_error(error) from error
 

@@ -15,6 +15,7 @@ from importlib import import_module
 
 import msgspec
 
+from raftlog.admin.node_process import module_command
 from raftlog.cli import main as run_command
 from raftlog.cli.reload.project import find_classes
 from raftlog.machine.code.sources import Source, code_of, pin_for_good, sources_of
@@ -29,6 +30,7 @@ from raftlog.server.machine_loader import (
     machines_in,
 )
 from raftlog.upgrade.schema import Schema, schema_of
+from raftlog.util import hash_seed
 from raftlog.util.first_run import first_run
 from raftlog.util.tracebacks import traceback_lines
 from raftlog.util.worker.process import read_frame, write_frame
@@ -129,6 +131,7 @@ def _find_successor(spec: str, name: str, request: Load, missing: MissingClass) 
 def main() -> None:
     requests, channel = sys.stdin.buffer, socket.socket(fileno=os.dup(1))
     os.dup2(2, 1)
+    hash_seed.claim()
     _import_raftlog()
     if (request := read_frame(requests, Load)) is None:
         return
@@ -152,7 +155,11 @@ def main() -> None:
     with open(serve.log, "ab") as log:
         os.dup2(log.fileno(), 1)
         os.dup2(log.fileno(), 2)
-    run_command([*serve.arguments, *(f"--http-fd={descriptor}" for descriptor in listeners)])
+    for descriptor in listeners:
+        os.set_inheritable(descriptor, True)
+    arguments = [*serve.arguments, *(f"--http-fd={descriptor}" for descriptor in listeners)]
+    hash_seed.claim(module_command("raftlog", arguments))
+    run_command(arguments)
 
 
 def _import_raftlog() -> None:

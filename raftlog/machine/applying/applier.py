@@ -28,7 +28,14 @@ from raftlog.machine.applying.code_gate import CodeGate
 from raftlog.machine.applying.command_checks import CommandChecks
 from raftlog.machine.applying.command_runner import TAKES_EFFECT, CommandRunner
 from raftlog.machine.applying.entry_clock import EntryClock
-from raftlog.machine.applying.faults import CallInterrupted, FaultReport, Running, SlowCommand, may_be_local
+from raftlog.machine.applying.faults import (
+    CallInterrupted,
+    FaultReport,
+    OtherHashSeed,
+    Running,
+    SlowCommand,
+    may_be_local,
+)
 from raftlog.machine.applying.group_state import (
     RestoredState,
     StateView,
@@ -82,8 +89,8 @@ class Applier:
     - `applied.index`, `applied.term` and `log_time` never decrease, except through `restore` or `reset`.
     - Equal logs give an equal `digest` on every replica.
     - An entry begins only if `gate` admits it.
-    - After `ApplyStopped` the state may be half changed, so only `restore` and `reset` are allowed. `OtherCode` and
-      `ReplayDiffers` leave the state as it was.
+    - After `ApplyStopped` the state may be half changed, so only `restore` and `reset` are allowed. `OtherCode`,
+      `OtherHashSeed` and `ReplayDiffers` leave the state as it was.
     """
 
     applied: EntryId
@@ -92,6 +99,8 @@ class Applier:
     """The log time of the last applied entry."""
     digest: int
     """A running 64-bit hash of all entries, results and events so far. A mismatch means that a replica diverged."""
+    hash_seed: int | None = None
+    """The hash seed of this process, or 0 if it is unknown. With None, entries are applied under any seed."""
     _entry: Entry | None
     """The entry that is partly applied, if any."""
     may_have_diverged: bool
@@ -193,6 +202,13 @@ class Applier:
     def versions(self) -> Versions:
         """The feature level and command version in force after the last applied entry."""
         return self.migrations.versions
+
+    @property
+    def lacks_hash_seed(self) -> bool:
+        """Whether the next entry must run under another hash seed. Safe to read while a command runs."""
+        if self.hash_seed is None:
+            return False
+        return self._runner.tables.secrets.hash_seed not in (0, self.hash_seed) and bool(self.gate.code.id)
 
     @property
     def rolled_back(self) -> Sequence[int]:
@@ -352,6 +368,7 @@ class Applier:
 
         Raises:
             OtherCode: the entry must run under other code.
+            OtherHashSeed: the entry must run in a process with another hash seed.
             ReplayDiffers: the entry holds digests that this state does not have.
             ApplyStopped: the entry's payload is malformed.
         """
@@ -364,6 +381,8 @@ class Applier:
         assert entry.index == self.applied.index + 1, f"entry {entry.id} came after {self.applied}"
         assert entry.term >= self.applied.term, f"the term falls from {self.applied} to {entry.id}"
         assert entry.log_time >= self.log_time, f"log time falls from {self.log_time} to {entry.log_time}"
+        if self.lacks_hash_seed:
+            raise OtherHashSeed(entry.index, self.tables.secrets.hash_seed)
         if entry.kind is EntryKind.NO_OP or not self.gate.has_own_state:
             self.gate.admit(entry, self._decode(record_in, entry), self.digest, runner.machine)
         runner.context.table_limit = self.gate.table_limit

@@ -67,6 +67,15 @@ class OtherCode(ApplyStopped):
         self.needed = needed
 
 
+class OtherHashSeed(ApplyStopped):
+    """The entry at `index` must run under another hash seed than this process has. The state is intact."""
+
+    def __init__(self, index: Index, needed: int) -> None:
+        Exception.__init__(self, f"entry {index} must run under the cluster's hash seed")
+        self.index, self.ordinal, self.method, self.cause = index, 0, "none", RuntimeError(str(self))
+        self.needed = needed
+
+
 class ReplayDiffers(ApplyStopped):
     """The state does not have the digests that the entry at `index` holds."""
 

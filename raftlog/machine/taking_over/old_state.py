@@ -15,7 +15,7 @@ from raftlog.core.group_list import GroupList
 from raftlog.core.ids import GroupId, Index
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.faults import OldCodeUnusable, OtherCode, ReplayDiffers
+from raftlog.machine.applying.faults import OldCodeUnusable, OtherCode, OtherHashSeed, ReplayDiffers
 from raftlog.machine.applying.group_state import RestoredState, StateView
 from raftlog.machine.applying.state_parts import AttributeDigest, digest_attributes, digest_for_mark
 from raftlog.machine.event import Emitted
@@ -36,6 +36,7 @@ class Setup(msgspec.Struct, frozen=True):
     skipped: tuple[CommandId, ...] = ()
     checks_digests_after: Index = 0
     folder: str = ""
+    hash_seed: int | None = None
 
 
 class Replayed(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -62,6 +63,8 @@ class Progress(msgspec.Struct, frozen=True):
     """The other code of the entry that follows, if that has ended the prefix."""
     difference: str = ""
     """How the state contradicts the digests in the entry that follows, if that has ended the prefix."""
+    needed_hash_seed: int = 0
+    """The other hash seed of the entry that follows, if that has ended the prefix."""
 
 
 class OldState:
@@ -77,6 +80,7 @@ class OldState:
             code=setup.code,
             checks_code=setup.code is not None,
         )
+        applier.hash_seed = setup.hash_seed
         applier.gate.checks_digests_after = setup.checks_digests_after
         applier.gate.digests_mark = lambda index: False  # see `_digest_mark`
         self._view: StateView | None = None
@@ -108,7 +112,7 @@ class OldState:
     def apply(self, entries: Sequence[Entry], digested: Sequence[Index] = ()) -> Progress:
         """Apply entries, up to the first that is refused. Digest the attributes after the indexes in `digested`."""
         applier, replayed = self.applier, list[Replayed]()
-        next_code, difference = None, ""
+        next_code, difference, seed = None, "", 0
         try:
             for entry in entries:
                 results, self._view = applier.apply(entry), None
@@ -128,11 +132,15 @@ class OldState:
                     self._digest_mark()
         except OtherCode as refusal:
             next_code = refusal.needed
+        except OtherHashSeed as other:
+            seed = other.needed
         except ReplayDiffers as error:
             difference = str(error)
         listed, self._listed = self._listed, applier.group_list
         groups = self._listed if self._listed is not listed and self._listed.changes else None
-        return Progress(replayed, applier.gate.deployment, applier.gate.marked, groups, next_code, difference)
+        return Progress(
+            replayed, applier.gate.deployment, applier.gate.marked, groups, next_code, difference, seed
+        )
 
     def _digest_mark(self) -> None:
         """Digest the state from a view that `write` can use too, because commands may be waiting for both."""

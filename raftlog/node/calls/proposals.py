@@ -310,6 +310,9 @@ class ProposalQueue:
                 if not (reason := self._deployer.why_stuck):
                     return
                 reject_all(queue.pop_batches(target), self._errors.rejected(reason, self._settings.heartbeat))
+            elif self._secret.holds_commands:
+                self._context.schedule_full_run_at(now + self._settings.heartbeat // 4, now)
+                return
             elif queue.size < target and (until := self._held_until(now)) is not None:
                 self._held_back_until = until
                 self._context.schedule_full_run_at(until, now)

@@ -440,6 +440,7 @@ class Standby:
             applier.skipped,
             1 << 62 if code is None and self._accepts_replay else applier.gate.checks_digests_after,
             "" if folder is None else str(folder),
+            applier.hash_seed,
         )
         if code is None:
             helper: Helper = LocalHelper(applier.class_versions.make, setup, self._context.offload)
@@ -517,6 +518,9 @@ class Standby:
         self._context.schedule_full_run()
         if progress.difference:
             raise _Differs(progress.difference)
+        if progress.needed_hash_seed:
+            self._context.hash_seeds.learn(progress.needed_hash_seed)
+            await asyncio.Event().wait()  # until the node restarts
         replay.next_code = progress.next_code
 
     def _publish(self, replay: _Replay, last: Index) -> None:

@@ -13,6 +13,7 @@ import msgspec
 from raftlog.node.replay.job import JobOutcome, SnapshotJob
 from raftlog.storage.segments.group_index import Stretch
 from raftlog.storage.snapshots import Manifest
+from raftlog.util import hash_seed
 from raftlog.util.resource_errors import one_thread_executor
 from raftlog.util.worker import Worker, WorkerEnded
 
@@ -71,7 +72,7 @@ class ReplaySnapshotBuilder:
     async def make(self, job: SnapshotJob, stretches: Sequence[Stretch]) -> Manifest:
         directory = str(self._directory.resolve())
         job = msgspec.structs.replace(job, directory=directory, stretches=len(stretches))
-        worker = Worker(self._command, hash_seed=self._entropy() % (1 << 32))
+        worker = Worker(self._command, hash_seed=hash_seed.current() or self._entropy() % (1 << 32))
         running = asyncio.get_running_loop().run_in_executor(
             self._thread, self._run_worker, worker, job, stretches
         )

@@ -41,6 +41,7 @@ from raftlog.node.applying.machine_thread import Runner
 from raftlog.node.applying.queries import Queries
 from raftlog.node.applying.table_watch import TableWatch
 from raftlog.node.conditions import NOTICE_SPAN, Condition, Notice, Problem
+from raftlog.node.hash_seeds import AWAITS_RESTART
 from raftlog.transport.peer.connection_log import ERROR, WARNING, OnEvent
 from raftlog.util.clock import Clock
 from raftlog.util.failpoints import INERT, FailpointError, Failpoints
@@ -264,10 +265,22 @@ class ApplyQueue:
 
     @property
     def _has_work(self) -> bool:
-        return self._current_entry is not None or (bool(self._entries) and not self.is_frozen)
+        if self._current_entry is not None:
+            return True
+        return bool(self._entries) and not (self.is_frozen or self.applier.lacks_hash_seed)
+
+    @property
+    def lacks_hash_seed(self) -> bool:
+        """Whether the node must restart with the cluster's hash seed before it applies another entry."""
+        return self.applier.lacks_hash_seed and self._awaited is None and self._followed is None
 
     @property
     def stopped(self) -> bool:
+        """Whether applying has failed, or waits for a restart."""
+        return self.has_failed or self.lacks_hash_seed
+
+    @property
+    def has_failed(self) -> bool:
         """Whether applying has stopped at an unreadable entry, a failed command, an unusable snapshot or a halt."""
         if self._halt_reason:
             return True
@@ -308,6 +321,8 @@ class ApplyQueue:
             return f"applying has stopped: entry {self.unreadable_index} cannot be read"
         if self.restore_error:
             return f"the state cannot be restored: {self.restore_error}"
+        if self.lacks_hash_seed:
+            return AWAITS_RESTART
         if self.running and self.overruns(self._clock.monotonic()) and (running := self.applier.running_text):
             if observer.stopped_at:
                 return f"{running} waits in the debugger, at the breakpoint in {observer.stopped_at}"
@@ -327,7 +342,7 @@ class ApplyQueue:
         return self.restore_delay_reason or None
 
     def conditions(self) -> Iterator[Condition]:
-        if (problem := self.problem) is not None:
+        if (problem := self.problem) and problem != AWAITS_RESTART:  # the node reports its restart
             yield Condition(Problem.NOT_APPLYING, problem)
         if (failed := self.applier.migrations.failed) is not None:
             serves = f"version {type(self.applier.machine).version} of the class serves the unmigrated state"

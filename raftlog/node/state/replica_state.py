@@ -80,6 +80,7 @@ class ReplicaState:
         )
         self.apply_queue.on_late = context.schedule_run
         self.applier = self.apply_queue.applier
+        self.applier.hash_seed = context.hash_seeds.enforced
         newest = self.applier.class_versions
         if newest.emits:
             ring = context.wal.ring(group, retention.event_bytes)
@@ -142,13 +143,14 @@ class ReplicaState:
             self._fence.reason != "",  # FENCED
             queue.is_standby,  # STANDBY
             is_halted,  # HALTED
-            queue.stopped and not is_halted,  # STOPPED
+            queue.has_failed and not is_halted,  # STOPPED
             queue.awaits_state,  # RESTORING
             not self.applier.gate.has_own_state,  # TAKING_OVER
             queue.applied < queue.max_applied,  # REPLAYING
             not self.marks.is_verified,  # UNVERIFIED
             bool(self._quarantine),  # QUARANTINED
             self.replay.has_fault,  # OLD_FAULT
+            queue.lacks_hash_seed,  # OTHER_HASH_SEED
         )
 
     @property
@@ -484,7 +486,7 @@ class ReplicaState:
         state, clock = self.raft.state, self.context.clock
         self.raft.constrain(holds_log=True)
         until = clock.monotonic() + 2 * state.settings.election_timeout  # the followers may be stopping too
-        while self.raft.leads and self.applied < state.log.last.index:
+        while self.raft.leads and self.applied < state.log.last.index and not self.apply_queue.stopped:
             if self._is_unsavable or clock.monotonic() >= until:
                 return
             await asyncio.sleep(_POLL_SECONDS)

@@ -33,6 +33,8 @@ class Standing(Enum):
     """The state **may** be wrong, after a failure that other replicas may not share. Ends when a quorum agrees."""
     OLD_FAULT = auto()
     """A command of an earlier release faults, and may have worked there. Ends when an operator accepts that."""
+    OTHER_HASH_SEED = auto()
+    """The state is right, but the next entry needs the cluster's hash seed. Ends when the node restarts by itself."""
 
 
 class Permissions(NamedTuple):
@@ -79,6 +81,7 @@ _ALLOWED: Final = {
     Standing.OLD_FAULT: (
         "take_calls validate apply lead inspect end_reads query run_timers save share serve_events vouch"
     ),
+    Standing.OTHER_HASH_SEED: "take_calls validate save compact share serve_events vouch",
 }
 
 

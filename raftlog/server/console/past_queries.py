@@ -12,6 +12,7 @@ from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.method import Method
 from raftlog.machine.result import Result
 from raftlog.server.console.status_poller import StatusPoller
+from raftlog.util import hash_seed
 from raftlog.util.worker import Worker, WorkerEnded
 
 _PROGRAM = "raftlog.archive.query_worker"
@@ -77,7 +78,9 @@ class PastReader:
         try:
             scratch = tempfile.TemporaryDirectory(prefix="raftlog-", ignore_cleanup_errors=True)
             command = [sys.executable, "-m", _PROGRAM, self._stack.enter_context(scratch)]
-            self._worker = self._stack.enter_context(Worker(command, hash_seed=0, own_group=True))
+            self._worker = self._stack.enter_context(
+                Worker(command, hash_seed=hash_seed.current(), own_group=True)
+            )
         except OSError as error:
             raise PastUnavailable(f"no process could be started to read the archive: {error}") from error
         locations = [archive.place for archive in archives]

@@ -35,6 +35,7 @@ IMPORTS = {
     "pytest": (*_USERS_TEST, "jepsen_like.real.raft_cluster"),
     "raftlog.checks.subprocess_replay": _USERS_TEST,
     "raftlog.upgrade.process_comparison": (),
+    "raftlog.upgrade.helper": (),
     "raftlog.archive.reading.comparison": (),
     "statemachines.topics.compaction": (),
     "raftlog.node.replay": ("raftlog.node.replay.worker", "statemachines.kv"),
@@ -42,6 +43,10 @@ IMPORTS = {
 """The programs that start as forks, each with the further modules that it usually imports."""
 _REAL_COMMANDS = {"demo", "lock"}
 """The demo shows what a new user gets, and `raftlog lock` reads its environment from /proc."""
+_NODE_COMMANDS = {"serve", "cluster"}
+CLUSTER_SEED = "2718281828"
+"""The hash seed of all clusters whose nodes are forks."""
+_SEED_ORIGIN = "RAFTLOG_HASH_SEED_ORIGIN"
 _RANDOM_SEEDS = 3
 """Forks share their parent's hash seed, which would hide a divergence. So consecutive forks get different parents."""
 _FIXED_LIMITS = (resource.RLIMIT_AS, resource.RLIMIT_DATA, resource.RLIMIT_FSIZE)
@@ -119,8 +124,17 @@ def _fork(command, directory, environment, streams, group):
     path = [os.path.join(directory, each) for each in environment.get("PYTHONPATH", "").split(":") if each]
     if words[0] in ("-m", "-c") and command[1] != "-P" and not environment.get("PYTHONSAFEPATH"):
         path.insert(0, directory)
-    # A node generates a seed for each replay, which no second process would use.
-    seed = "random" if program == "raftlog.node.replay" else environment.get("PYTHONHASHSEED", "random")
+    # Each cluster would have its own secret seed, and so need its own parents.
+    is_node = program == "raftlog" and _NODE_COMMANDS.intersection(
+        words[1:3] if words[0] == "-m" else words[1:2]
+    )
+    if (is_node and "PYTHONHASHSEED" not in environment) or environment.get(_SEED_ORIGIN) == "launcher":
+        environment |= {"PYTHONHASHSEED": CLUSTER_SEED, _SEED_ORIGIN: "launcher"}
+    seed = environment.get("PYTHONHASHSEED", "random")
+    if program == "raftlog.node.replay" and seed != CLUSTER_SEED:
+        seed = (
+            "random"  # an embedded node generates a seed for each replay, which no second process would use
+        )
     request = {
         "parent": [program, seed, next(_turns[program]) % _RANDOM_SEEDS if seed == "random" else 0],
         "surroundings": surroundings(environment),
