@@ -22,6 +22,7 @@ from raftlog.admin.codec import read_member, read_versions
 from raftlog.core.ids import ClusterId, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.versions import Versions
+from raftlog.node.conditions import Notice
 from raftlog.storage.directory.restored import Share, why_shares_incomplete
 from raftlog.transport.address import host_of, resolve_name
 from raftlog.util.clock import SystemClock
@@ -129,7 +130,8 @@ async def initialise(
 async def until_serving(operator: Operator, addresses: Sequence[str], timeout: float) -> tuple[str, ...]:
     """Wait until the nodes have a leader and serve.
 
-    Return the addresses of the nodes that still do not serve after `timeout` seconds.
+    Return the addresses of the nodes that still do not serve after `timeout` seconds. Nodes that take turns to restart
+    with the cluster's hash seed are not awaited once another node serves.
     """
     now = asyncio.get_running_loop().time
     deadline = now() + timeout
@@ -140,9 +142,17 @@ async def until_serving(operator: Operator, addresses: Sequence[str], timeout: f
             for address, answer in answers.items()
             if not (isinstance(answer, StatusReply) and answer.serving)
         )
+        if len(late) < len(answers) and any(map(awaits_restart, answers.values())):
+            return ()
         if not late or now() >= deadline:
             return late
         await asyncio.sleep(_POLL_SECONDS)
+
+
+def awaits_restart(answer: object) -> bool:
+    """Return whether a node's status says that the node will restart with the cluster's hash seed."""
+    conditions = answer.conditions if isinstance(answer, StatusReply) else ()
+    return any(condition.name == Notice.AWAITS_RESTART for condition in conditions)
 
 
 async def write_record(plan: BootstrapPlan, operator: Operator, *, concurrently: bool = False) -> None:

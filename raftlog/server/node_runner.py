@@ -11,6 +11,7 @@ from raftlog.machine.typed_machine import Machine
 from raftlog.node import Node
 from raftlog.node.conditions import impairments
 from raftlog.node.group_manager import Layout
+from raftlog.node.hash_seeds import AWAITS_RESTART
 from raftlog.server.conditions import process_conditions, service_conditions
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
@@ -284,6 +285,8 @@ class NodeRunner:
         if not self._is_shutting_down:
             self._port.set_serving(serving)
             reason = "its changed class is being checked" if self._pending_checks else "no leader is known"
+            if self.node is not None and self.node.hash_seeds.awaits_restart:
+                reason = AWAITS_RESTART
             self._context.log("serving" if serving else f"not serving: {reason}")
 
     def _set_ready(self, is_ready: bool) -> None:

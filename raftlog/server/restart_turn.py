@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from typing import Final
 
 from raftlog.admin import Operator, StatusReply
+from raftlog.admin.bootstrap import awaits_restart
 from raftlog.core.ids import META_GROUP, NodeId
 from raftlog.node import Node
-from raftlog.node.hash_seeds import AWAITS_RESTART
 from raftlog.node.node_health import STOPPING
 
 _PATIENCE_TIMEOUTS: Final = 10
@@ -32,7 +32,7 @@ async def wait_for_turn(node: Node, operator: Operator) -> None:
             if isinstance(answer := answers[address], StatusReply) and answer.node_id == voter
         }
         if len(statuses) == len(voters) and all(
-            _awaits(each) and not each.serving for each in statuses.values()
+            awaits_restart(each) and not each.serving for each in statuses.values()
         ):
             return  # no node could serve meanwhile
         absent_since = {voter: absent_since.get(voter, now()) for voter in _absent(voters, statuses) - {own}}
@@ -46,14 +46,16 @@ async def wait_for_turn(node: Node, operator: Operator) -> None:
         await asyncio.sleep(settings.heartbeat / 2e6)
 
 
-def _awaits(status: StatusReply) -> bool:
-    return any(text.startswith(AWAITS_RESTART) for text in status.impairments)
-
-
 def _precedes(status: StatusReply, own: NodeId) -> bool:
     """Return whether another node restarts first, or is still stopping or reading its log."""
-    return (_awaits(status) and status.node_id < own) or status.why_not_ready == STOPPING or not status.groups
+    return (
+        (awaits_restart(status) and status.node_id < own)
+        or status.why_not_ready == STOPPING
+        or not status.groups
+    )
 
 
 def _absent(voters: tuple[NodeId, ...], statuses: Mapping[NodeId, StatusReply]) -> set[NodeId]:
-    return set(voters) - {voter for voter, status in statuses.items() if status.serving or _awaits(status)}
+    return set(voters) - {
+        voter for voter, status in statuses.items() if status.serving or awaits_restart(status)
+    }

@@ -15,6 +15,7 @@ import pytest
 from raftlog.admin import Operator, StatusReply
 from raftlog.admin.status import cluster_problem, cluster_warnings
 from raftlog.client.cluster_file import LOCALHOST, reserve_ports
+from raftlog.util import hash_seed
 from tests.compatibility.releases import THIS_RELEASE, Release, extract_previous_release
 from tests.compatibility.upgrade_load import LEDGER, ROUND, SHARDED_LEDGER, VERIFIED
 from tests.support import ROOT
@@ -86,6 +87,7 @@ async def test_an_upgrade_with_a_rollback_fails_no_call_and_keeps_every_write(
 
         await cluster.restart("n1", THIS_RELEASE)
         await cluster.until_level(THIS_RELEASE.level)
+        await cluster.until_one_hash_seed()
         await cluster.until_code_is_named()
         await cluster.run_load(level=THIS_RELEASE.level)
         await cluster.compare_replicas()
@@ -190,6 +192,16 @@ class MixedCluster:
             return await self._levels() == {level}
 
         await self._until(reached, f"feature level {level}")
+
+    async def until_one_hash_seed(self) -> None:
+        """Wait until all nodes but one have restarted by themselves, and serve again."""
+
+        async def have_restarted() -> bool:
+            return sum("restarts with the cluster" in self._output(name) for name in NODES) == len(NODES) - 1
+
+        await self._until(have_restarted, "the nodes restart with one hash seed")
+        await self.until_no_warnings()
+        assert len({hash_seed.read(self._directory / name) for name in NODES} - {0}) == 1
 
     async def until_code_is_named(self) -> None:
         async def is_named() -> bool:

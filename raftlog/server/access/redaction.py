@@ -26,7 +26,7 @@ _WITHOUT_DATA: Final = frozenset((
     Notice.LAYOUT_DIFFERS, Notice.REMOVED, Notice.SPLIT_TRIAL, Notice.STARTING,
     Notice.TABLES_NEED_SPACE, Notice.DISK_FILLS_UP,
     Notice.SUBSCRIBER_LIMIT, Notice.TIMER_FAILED, Notice.COSTLY_CACHE, Notice.CLASS_UNPROTECTED,
-    Notice.HOST_DIFFERS, Notice.STATE_UNVERIFIED,
+    Notice.HOST_DIFFERS, Notice.STATE_UNVERIFIED, Notice.AWAITS_RESTART,
 ))  # fmt: skip
 """The conditions whose sentences have only names, figures and errors of the node itself."""
 
