@@ -33,6 +33,7 @@ from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, EntryId, GroupId, Micros
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.builtin.outbox import has_unhandled_events
+from raftlog.machine.builtin.secret_table import hash_seed_in
 from raftlog.machine.builtin.timer_table import is_chunk_of_timers
 from raftlog.machine.naming import group_label
 from raftlog.machine.saving.shared_file import SharedFile
@@ -202,6 +203,8 @@ class GroupState(msgspec.Struct, frozen=True, kw_only=True):
     listed: GroupList = NO_GROUPS
     """The cluster's additional groups. Set only for group 0."""
     seal: Seal | None = None
+    hash_seed: int = 0
+    """The cluster's hash seed, which is secret; 0 if the state names none."""
 
     def fits(self, listed: GroupList) -> bool:
         """Return whether the state is neither too old nor too new for the splits in a group list."""
@@ -290,7 +293,7 @@ def _check_state(
 
     content = parts_with_progress()
     try:
-        head, has_timers, has_events = _read_stream(
+        head, has_timers, has_events, hash_seed = _read_stream(
             StreamReader(chain(_shared_files(manifest), islice(content, len(manifest.own))))
         )
     except SnapshotRefused as error:
@@ -311,6 +314,7 @@ def _check_state(
         has_unhandled_events=has_events,
         listed=head.groups or NO_GROUPS,
         seal=head.seal,
+        hash_seed=hash_seed,
     )
 
 
@@ -321,16 +325,17 @@ def _shared_files(manifest: Manifest) -> Iterator[SharedFile]:
         yield SharedFile(b"", part.length, part.checksum)
 
 
-def _read_stream(stream: StreamReader) -> tuple[SnapshotHead, bool, bool]:
-    """Read a snapshot stream to its end. Return its head, and whether it has timers and unhandled events."""
-    head, has_timers, has_events = stream.head(), False, False
+def _read_stream(stream: StreamReader) -> tuple[SnapshotHead, bool, bool, int]:
+    """Read a snapshot stream to its end. Return its head, whether it has timers and unhandled events, and its seed."""
+    head, has_timers, has_events, hash_seed = stream.head(), False, False, 0
     for number, _ in enumerate(head.machines):
         for chunk in stream.parts_and_files():
             if number == 0 and isinstance(chunk, bytes):
                 has_timers |= is_chunk_of_timers(chunk)
                 has_events = has_events or has_unhandled_events(chunk)
+                hash_seed = hash_seed or hash_seed_in(chunk)
     stream.end()
-    return head, has_timers, has_events
+    return head, has_timers, has_events, hash_seed
 
 
 def _describe_block(head: BlockHead) -> str:

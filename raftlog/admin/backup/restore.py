@@ -1,5 +1,6 @@
 """Restores a backup into the data directories of new nodes, which then wait for `raftlog init`."""
 
+import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -10,6 +11,7 @@ from raftlog.core.ids import META_GROUP, GroupId, NodeId
 from raftlog.storage import DirectoryIdentity, Disk, DiskError
 from raftlog.storage.directory.restored import Restored, RestoreWriter, Share
 from raftlog.storage.snapshots import Manifest
+from raftlog.util import hash_seed
 from raftlog.util.clock import Clock
 from raftlog.util.failpoints import INERT, Failpoints
 
@@ -55,6 +57,10 @@ async def restore(
         share_of = dict(zip(begun, shares, strict=False))
         omitted = {target: share_of[target].omitted(contents.listed) if shares else set() for target in begun}
         manifests = await _copy(file, omitted, on_read)
+        if seed := next((state.hash_seed for state in contents.groups if state.hash_seed), 0):
+            for file_of_seed in filter(None, (disk.path(hash_seed.FILE) for disk in disks)):
+                with suppress(OSError):  # the node would learn the seed from its state, and restart
+                    await asyncio.to_thread(hash_seed.write, file_of_seed.parent, seed)
         restored = Restored(
             source=contents.header.cluster,
             taken_at=contents.header.taken_at,

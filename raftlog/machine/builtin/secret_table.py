@@ -81,6 +81,11 @@ def is_chunk_of_secrets(chunk: bytes) -> bool:
     return chunk.startswith(_CHUNK_PREFIX)
 
 
+def hash_seed_in(chunk: bytes) -> int:
+    """Return the hash seed in a chunk of a snapshot's first section, or 0 if the chunk has none."""
+    return _decode_chunk(chunk).hash_seed if is_chunk_of_secrets(chunk) else 0
+
+
 def has_calls(entry: Entry) -> bool:
     """Return whether an entry has commands other than a declaration of secrets, which even an unused group logs."""
     return entry.kind is EntryKind.COMMANDS and not entry.payload.startswith(_ENTRY_PREFIX)

@@ -74,6 +74,8 @@ def test_nodes_agree_on_a_secret_seed_and_keep_it_through_crashes_a_join_and_a_r
         succeed("backup", *addresses, "--to", tmp_path / "backup")
 
     succeed("restore", tmp_path / "backup", "--data-dir", tmp_path / "restored")
+    assert hash_seed.read(tmp_path / "restored") == seed
+    assert str(seed) not in succeed("backup", "verify", tmp_path / "backup", "--json")
     with ExitStack() as stack:
         succeed("init", address := start(stack, "restored").event("listening")["address"])
         with BlockingClient([address], deadline=TIMEOUT) as client:

@@ -159,8 +159,10 @@ def test_an_embedded_node_goes_on_under_its_own_seed_and_warns():
         for host in others:
             host.hash_seed = 7
         await world.start_again()
-        if await wait_for_leader(world) is first:
+        await asyncio.sleep(10)
+        if leader_of(world) is first:
             await node_of(first).transfer(META_GROUP, None)
+        await until(lambda: logged_seeds(world, META_GROUP) == {7})
         async with client_of(world, "client") as client:
             await client.call(Tips.add)
         await until(lambda: node_of(first).replica(META_GROUP).applier.machine.total == 1)
