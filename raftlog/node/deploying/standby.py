@@ -21,11 +21,12 @@ from raftlog.core.deployment import (
     deployment_after,
     record_in,
 )
-from raftlog.core.entry import Entry, EntryKind
+from raftlog.core.entry import Entry
 from raftlog.core.ids import EntryId, Index, Micros, NodeId
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.machine.applying.group_state import RestoredState
+from raftlog.machine.builtin.secret_table import has_calls
 from raftlog.machine.event import Emitted
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
@@ -116,7 +117,7 @@ class _Replay:
 
     def advance(self, entry: Entry) -> None:
         """Note the next entry. One without commands is as well verified as the entry before it."""
-        if entry.kind is EntryKind.COMMANDS:
+        if has_calls(entry):
             self._last_command = entry.index
         else:
             self.results_to += self.results_to == entry.index - 1
@@ -439,6 +440,7 @@ class Standby:
             applier.skipped,
             1 << 62 if code is None and self._accepts_replay else applier.gate.checks_digests_after,
             "" if folder is None else str(folder),
+            applier.hash_seed,
         )
         if code is None:
             helper: Helper = LocalHelper(applier.class_versions.make, setup, self._context.offload)
@@ -516,6 +518,9 @@ class Standby:
         self._context.schedule_full_run()
         if progress.difference:
             raise _Differs(progress.difference)
+        if progress.needed_hash_seed:
+            self._context.hash_seeds.learn(progress.needed_hash_seed)
+            await asyncio.Event().wait()  # until the node restarts
         replay.next_code = progress.next_code
 
     def _publish(self, replay: _Replay, last: Index) -> None:
