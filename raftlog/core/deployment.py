@@ -11,6 +11,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from raftlog.core.digests import have_same_results
 from raftlog.core.entry import NEW_HISTORY, Entry, EntryKind
 from raftlog.core.ids import EntryId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.versions import NAMES_ENVIRONMENT
@@ -109,7 +110,7 @@ class Marked(msgspec.Struct, frozen=True, array_like=True):
 
     index: Index
     results: int | None = None
-    """The running digest."""
+    """The running digest. Its writes are not compared: `state` covers them, and other code may have replayed them."""
     state: int | None = None
     serializer: int = 0
     """A hash of the release, if the class has a ready-made base. States are comparable only if this is equal."""
@@ -118,8 +119,9 @@ class Marked(msgspec.Struct, frozen=True, array_like=True):
         """Return "results" or "state" if these digests contradict those of the same mark in `other`, or else ""."""
         if self.index != other.index:
             return ""
-        if _differ(self.results, other.results):
-            return "results"
+        if self.results is not None and other.results is not None:
+            if not have_same_results(self.results, other.results):
+                return "results"
         return "state" if self.can_compare_state(other) and self.state != other.state else ""
 
     def can_compare_state(self, other: "Marked") -> bool:
@@ -192,10 +194,6 @@ def table_limit_in(entry: Entry) -> int | None:
 
 
 _decode_record = msgspec.msgpack.Decoder(Record | Switch).decode
-
-
-def _differ(first: int | None, second: int | None) -> bool:
-    return first is not None and second is not None and first != second
 
 
 # -- messages between a group's leader and its followers

@@ -1,7 +1,7 @@
 """The digests by which replicas detect that their state machines have diverged.
 
-A *running digest* is updated with every applied entry and covers the results of commands. Each core keeps recent
-running digests in `Digests`, and heartbeats carry them as `Checkpoint`s. A `StateDigest` covers the whole state,
+A *running digest* is updated with every applied entry and covers the results and writes of commands. Each core
+keeps recent running digests in `Digests`, and heartbeats carry them as `Checkpoint`s. A `StateDigest` covers the whole state,
 and is computed only when the leader asks for it.
 """
 
@@ -19,7 +19,15 @@ MAX_ALIGNED = 128
 MAX_RECENT = 128
 """The number of latest digests to keep as well: a quiet group may not reach an aligned index for days."""
 
+RESULT_BITS = 0xFFFF_FFFF
+"""The half of a running digest that does not depend on writes. Other code may give the same results by other writes."""
+
 _MAX_NAMED_PARTS = 5
+
+
+def have_same_results(first: int, second: int) -> bool:
+    """Return whether two running digests stand for the same results, events and timers, whatever was written."""
+    return not (first ^ second) & RESULT_BITS
 
 
 class Checkpoint(msgspec.Struct, frozen=True, array_like=True):

@@ -286,6 +286,15 @@ def run_hook(machine: StateMachine, context: Context, hook: Callable[..., T], *a
     return hook(*args) if state is None else state.run_command(inner, (context,), hook, *args)
 
 
+def digest_writes(machine: StateMachine, *, of_all: bool = False) -> int:
+    """Return a hash of what an instance's calls have written since the last call, or of all its attributes and tables.
+
+    The hash leaves out whatever a class saves with its own code, and the state of a ready-made base.
+    """
+    state = tracked_state(inner := unwrapped_machine(machine))
+    return 0 if state is None else state.take_digest(inner, of_all=of_all)
+
+
 def for_other_threads(machine: T) -> T:
     """Return an instance whose attributes may be read while a command runs.
 

@@ -60,7 +60,7 @@ class ReplicaHealth:
         state = self._raft.state
         if not self._state.may.apply:
             return "has stopped applying entries"
-        if self._state.why_fenced:
+        if self._state.why_hidden:
             return "is fenced"
         if not state.log_intact:
             return "has lost log entries"

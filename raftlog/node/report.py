@@ -147,6 +147,9 @@ def _core_conditions(replica: Replica) -> Iterator[Condition]:
     if reason := raft.state.unsupported_reason:
         yield Condition(Problem.OUTDATED, f"it takes no further entries: {reason}")
     for difference in raft.role.differs:
+        effect = ", and this node serves no queries" if raft.state.is_disputed else ""
         yield Condition(
-            Problem.STATES_DIFFER, f"{difference_text(difference)}; a quorum has yet to say which is right"
+            Problem.STATES_DIFFER,
+            f"{difference_text(difference)}; a quorum has yet to say which is right{effect}. A command may depend "
+            "on id(), a native library or an environment variable (`raftlog docs troubleshooting#divergence`)",
         )

@@ -463,4 +463,6 @@ class _SavedStream:
 
 def _confirms(logged: Marked | None, own: Marked | None) -> bool:
     """Return whether the digests in the log prove that a state was right at its last mark."""
-    return logged is not None and logged.state is not None and logged == own
+    if logged is None or own is None or logged.index != own.index or logged.results is None:
+        return False
+    return logged.can_compare_state(own) and not logged.difference(own)

@@ -189,9 +189,8 @@ class ProcessComparison:
             if (mismatch := self._old.call(Call(_Version.find_unreproduced, recorded))) is None:
                 return ""
             # The new class may be the repair, or may no longer need what has changed.
-            again = msgspec.structs.replace(
-                recorded, compares_states=mismatch.recorded.is_state, seconds=math.inf
-            )
+            is_of_state = mismatch.recorded.is_state or mismatch.is_of_writes
+            again = msgspec.structs.replace(recorded, compares_states=is_of_state, seconds=math.inf)
             return mismatch.text if self._new.call(Call(_Version.find_unreproduced, again)) else ""
         except _FAILURES as error:
             raise NotCompared(str(error)) from error

@@ -58,6 +58,7 @@ def find_unreproduced(
     # A stored class has no fingerprint. Without ready-made bases, that of the user's own modules is the same.
     code = int(header.sources, 16) if recorded.compares_states else None
     expected = ExpectedResults(applier, recorded.records, start, code)
+    expected.compares_writes = recorded.compares_states
     for stretch in recorded.stretches:
         for entry in read_entries(directory, header.group, stretch):
             mismatch = expected.apply(entry, reports.faults)

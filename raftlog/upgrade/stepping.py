@@ -71,7 +71,8 @@ class LocalState:
                 return Outcome(next_code=refusal.needed)
             except ReplayDiffers as error:
                 own = applier.digest if applier.gate.marked is None else applier.gate.marked.results
-                return Outcome(difference=str(error), results_differ=error.marked.results not in (None, own))
+                differ = bool(Marked(error.marked.index, own).difference(error.marked))
+                return Outcome(difference=str(error), results_differ=differ)
         if step.until is not None:
             return Outcome(applier.advance_to(step.until), applier.emitted, applier.digest)
         results = applier.truncate_entry() if step.truncates else applier.advance()

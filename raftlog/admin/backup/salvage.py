@@ -435,6 +435,7 @@ def _replay(
         mismatch = None
         try:
             if expected is not None:
+                expected.compares_writes = not replay.has_stood_in
                 mismatch = expected.compare(entry, outcome.results, outcome.digest, outcome.attributes, {})
         except OtherHistory:
             expected = None

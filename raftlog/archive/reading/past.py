@@ -15,6 +15,7 @@ from raftlog.archive.files.format import Batch, SnapshotFile, SnapshotInfo
 from raftlog.archive.moments import as_datetime
 from raftlog.archive.reading.class_loader import ARCHIVED_CODE_HINT
 from raftlog.archive.reading.history import MachineHistory
+from raftlog.core.digests import have_same_results
 from raftlog.core.entry import Command, CommandId, Entry, EntryKind
 from raftlog.core.ids import Index
 from raftlog.core.membership import MembershipAt, decode_membership
@@ -114,6 +115,8 @@ class Past(Generic[M]):
         self._mismatches: list[Index] = []
         """The indexes of the consecutive checkpoints whose digests differed from the replay's."""
         self._last_match: Index = 0
+        self._has_same_results = True
+        """Whether at most the writes differed at the last checkpoint. A changed class may write other values."""
 
     def __enter__(self) -> Self:
         """Restore the nearest snapshot, and replay up to the requested position. Raises ArchiveError."""
@@ -337,7 +340,9 @@ class Past(Generic[M]):
             self.membership = MembershipAt(entry.index, decode_membership(entry.payload))
         if (checkpoint := self._batch.checkpoint) is None or entry is not self._batch.entries[-1]:
             return
-        if checkpoint.digest == self._replay.outcome.digest:
+        digest = self._replay.outcome.digest
+        self._has_same_results = have_same_results(checkpoint.digest, digest)
+        if checkpoint.digest == digest or (self._has_same_results and self._changed_code_hint):
             self._mismatches, self._last_match = [], entry.index
         elif self._checked and (self._is_deployed or checkpoint.origin == self.info.origin):
             self._mismatches.append(entry.index)
@@ -345,8 +350,9 @@ class Past(Generic[M]):
                 raise self._mismatch_error()
 
     def _mismatch_error(self) -> ReplayFailed:
+        deviation = "writes different values" if self._has_same_results else "returns different results"
         return ReplayFailed(
-            f"{self.history.name} returns different results than it did in the cluster, somewhere in the "
+            f"{self.history.name} {deviation} than it did in the cluster, somewhere in the "
             f"entries {max(self._last_match, self._snapshot_index) + 1} to {self._mismatches[0]}{self._cause}; "
             "--unchecked skips this check"
         )

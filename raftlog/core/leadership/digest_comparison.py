@@ -3,9 +3,13 @@
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from raftlog.core.digests import ALIGNED_INTERVAL, Checkpoint, Difference, Digests
-from raftlog.core.ids import Index, NodeId
+from raftlog.core.digests import ALIGNED_INTERVAL, Checkpoint, Difference, Digests, StateVerdict
+from raftlog.core.ids import Index, Micros, NodeId
 from raftlog.core.quorum import Quorum
+
+_FIRST_PAUSE: Micros = 2_000_000
+"""The time between the end of a repair without a quorum and the next verdicts. It doubles while divergence recurs."""
+_MAX_PAUSE: Micros = 600_000_000
 
 
 @dataclass(slots=True)
@@ -18,6 +22,10 @@ class PeerDigests:
     """The lowest index after `agreed` at which the digests were found to differ."""
     mismatch: Checkpoint | None = None
     """The follower's newest mismatching digest, preferably at a multiple of `ALIGNED_INTERVAL`."""
+    newest_mismatch: Index = 0
+    """The highest index at which the digests were found to differ."""
+    verdict: StateVerdict | None = None
+    """The notice to adopt the leader's state, because no quorum agrees on any state."""
     at_disputed_index: Checkpoint | None = None
     """The follower's digest at the index that all followers were asked about (`DigestComparison.disputed`)."""
 
@@ -27,19 +35,24 @@ class DigestComparison:
 
     Two followers that differ from the leader can be compared with each other only at a common index. So the index
     of one mismatch becomes the *disputed* index, and the leader asks all followers for their digests there. A
-    quorum then decides which state is right; the leader counts as one voter.
+    quorum then decides which state is right; the leader counts as one voter. If all voters have reported and no quorum
+    agrees, the leader's state wins, since that state has produced the acknowledged results.
 
     Invariants: a follower's `differs` and `mismatch` lie beyond its `agreed`; an index is disputed only while a
     follower differs.
     """
 
-    __slots__ = ("_followers", "_node", "disputed")
+    __slots__ = ("_followers", "_node", "_pause", "_paused_until", "_repairs", "disputed")
 
     def __init__(self, node: NodeId) -> None:
         self._node = node
         self._followers: dict[NodeId, PeerDigests] = {}
         self.disputed: Index | None = None
         """The index at which all followers must report their digests, or None if no follower differs."""
+        self._repairs = False
+        """Whether verdicts were issued, and the pause after them has yet to end."""
+        self._pause: Micros = 0
+        self._paused_until: Micros = 0
 
     def add(self, peer: NodeId, checkpoints: Sequence[Checkpoint], own: Digests) -> Difference | None:
         """Compare a follower's digests with the leader's. Return a `Difference` only when it is first detected."""
@@ -71,17 +84,26 @@ class DigestComparison:
         if own_digest == checkpoint.digest:
             follower.agreed = max(follower.agreed, checkpoint.index)
             if follower.mismatch is not None and follower.mismatch.index <= follower.agreed:
-                follower.differs = follower.mismatch = None  # the follower's state was replaced or rebuilt
+                # The follower's state was replaced or rebuilt.
+                follower.differs = follower.mismatch = follower.verdict = None
         elif own_digest is not None and checkpoint.index > follower.agreed:
             follower.differs = min(checkpoint.index, follower.differs or checkpoint.index)
+            follower.newest_mismatch = max(follower.newest_mismatch, checkpoint.index)
             if follower.mismatch is None or _rank(checkpoint) > _rank(follower.mismatch):
                 follower.mismatch = checkpoint
 
     def _choose_disputed(self, own: Digests) -> None:
         """Choose the disputed index. Keep the current one if possible: a slow follower would miss a moving target."""
         mismatches = [peer.mismatch for peer in self._followers.values() if peer.mismatch is not None]
-        if self.disputed is not None and mismatches and own.at(self.disputed) is not None:
-            return
+        if (disputed := self.disputed) is not None and mismatches and own.at(disputed) is not None:
+            # A follower that differs only after the disputed index would never learn of its difference.
+            mismatches = [
+                peer.mismatch
+                for peer in self._followers.values()
+                if peer.mismatch is not None and peer.differs is not None and peer.differs > disputed
+            ]
+            if not mismatches:
+                return
         self.disputed = max(mismatches, key=_rank).index if mismatches else None
         for follower in self._followers.values():
             mismatch = follower.mismatch
@@ -132,6 +154,48 @@ class DigestComparison:
                 by_digest.setdefault(follower.at_disputed_index.digest, set()).add(node)
         by_digest.pop(own.at(self.disputed), None)
         return next((nodes for nodes in by_digest.values() if quorum.agrees(nodes.__contains__)), set())
+
+    def issue_verdicts(self, quorum: Quorum, own: Digests, now: Micros, *, is_repairing: bool) -> bool:
+        """Tell the differing followers to adopt the leader's state if no quorum can agree, and return whether so.
+
+        A class may diverge in every command. So each round of repairs is followed by a pause, which begins once no
+        follower `is_repairing`, and the next round needs new reports from all voters.
+        """
+        if self._repairs:
+            if is_repairing:
+                self._paused_until = now + self._pause
+            elif now >= self._paused_until:
+                self._followers = {node: PeerDigests(each.agreed) for node, each in self._followers.items()}
+                self._repairs, self.disputed = False, None
+            return False
+        if not self._no_quorum_agrees(quorum, own):
+            return False
+        has_recurred = now < self._paused_until + _MAX_PAUSE
+        self._pause = min(max(_FIRST_PAUSE, 2 * self._pause * has_recurred), _MAX_PAUSE)
+        self._repairs, self._paused_until = True, now + self._pause
+        for follower in self._followers.values():
+            if follower.differs is not None:
+                follower.verdict = StateVerdict(follower.agreed + 1, follower.newest_mismatch, (), False)
+        return True
+
+    def _no_quorum_agrees(self, quorum: Quorum, own: Digests) -> bool:
+        """Return whether all voters have reported a digest at the disputed index, and no quorum shares one."""
+        if self.disputed is None or (own_digest := own.at(self.disputed)) is None:
+            return False
+        digests = {self._node: own_digest}
+        for node, follower in self._followers.items():
+            if follower.agreed >= self.disputed:
+                digests[node] = own_digest
+            elif follower.at_disputed_index is not None:
+                digests[node] = follower.at_disputed_index.digest
+        sharing = ({node for node in digests if digests[node] == digest} for digest in digests.values())
+        return digests.keys() >= set(quorum.voters) and not any(
+            quorum.agrees(each.__contains__) for each in sharing
+        )
+
+    def verdict(self, peer: NodeId) -> StateVerdict | None:
+        """Return the verdict to send to a follower, if there is one."""
+        return self._followers[peer].verdict if peer in self._followers else None
 
     @property
     def differences(self) -> tuple[Difference, ...]:

@@ -25,7 +25,7 @@ _TIMEOUT: Micros = 60_000_000
 
 
 class StateComparison:
-    """Runs a leader's comparisons of whole states. Running digests, in contrast, cover only command results.
+    """Runs a leader's comparisons of whole states. Running digests, in contrast, cover only results and logged writes.
 
     States are large, so replicas digest them in the background. Only after a mismatch does a second marker entry
     ask for a digest of each part. A replica computes one digest at a time, so comparisons never overlap.
@@ -98,9 +98,13 @@ class StateComparison:
     def result(self) -> StatesCompared:
         """The progress and the findings of the latest comparison."""
         tally = self.tally
-        repairing = any(peer in self._progress and self._in_contact(peer) for peer in tally.under_repair)
-        unfinished = self._in_progress or tally.wants_parts or self._unconfirmed or repairing
+        unfinished = self._in_progress or tally.wants_parts or self._unconfirmed or self.is_repairing
         return StatesCompared(tally.index, tally.digested, tally.differences, unfinished)
+
+    @property
+    def is_repairing(self) -> bool:
+        """Whether a reachable follower is replacing its state, or has been told to."""
+        return any(peer in self._progress and self._in_contact(peer) for peer in self.tally.under_repair)
 
     def record_ack(self, message: HeartbeatAck) -> bool:
         """Process a heartbeat response, and return whether a quorum turns out to differ from the leader's state."""

@@ -265,6 +265,8 @@ class Follower(Role):
         state.fence.foreign = not may_compare(message.origin, state.origin)
         if message.origin == state.origin:
             self._compare(message)
+        elif state.fence.foreign:
+            state.fence.differs = None
         self._request_state(message.sender)
         state.send(build_heartbeat_ack(state, message))
         self._heal()
@@ -357,14 +359,15 @@ class Follower(Role):
                 fence_state(state, *fence.divergence_range(agreed.index))
                 return
             fence.agreed = max(fence.agreed, agreed.index)
+            fence.end_difference(agreed.index)
             if fence.active and not fence.wants_state and agreed.index > fence.restored_at:
                 unfence(state, agreed.index)
-        # A difference from the leader alone is only reported: the leader may be the one that is wrong.
+        # A difference from the leader alone replaces no state: the leader may be the one that is wrong.
         if (checkpoint := message.compare) is not None and (
             own_digest := state.digests.at(checkpoint.index)
         ) is not None:
             if own_digest == checkpoint.digest:
-                fence.differs = None
+                fence.end_difference(checkpoint.index)
             elif fence.differs is None:
                 first, last = fence.divergence_range(checkpoint.index)
                 fence.differs = Difference(message.sender, first, last)

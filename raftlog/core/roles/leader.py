@@ -44,6 +44,7 @@ from raftlog.core.ready import (
     ChangeRefused,
     Missing,
     NoSpace,
+    NoStateRight,
     PeerFull,
     PeerImpaired,
     Proposal,
@@ -58,6 +59,7 @@ from raftlog.core.state import State
 from raftlog.core.state.disk_health import DiskLag
 from raftlog.core.state.fence_transitions import fence_state
 from raftlog.core.status import ClockOffset, PeerStatus, StatesCompared
+from raftlog.core.versions import DIGESTS_WRITES
 from raftlog.core.witnesses import Witnesses
 
 MAX_COALESCED_HEARTBEATS = 7
@@ -107,7 +109,7 @@ class Leader(Role):
         self._announced: Index = 0
         """The index of a no-op whose commit some follower has yet to learn of, or 0."""
         self._disk_lag = DiskLag()
-        state.fence.outdated = False  # followers adopt the leader's state
+        state.fence.outdated, state.fence.differs = False, None  # followers adopt the leader's state
         self.term_start: Index = 0
         """The index of the no-op that began this term."""
 
@@ -252,6 +254,7 @@ class Leader(Role):
         # Forget removed members, then choose the digests that followers should compare.
         self.comparison.retain_peers(self.progress)
         self.states.tally.retain_peers(self.progress)
+        self._repair_without_quorum()
         compare = self.comparison.reference(state.digests)
         agreed = self.comparison.agreed_checkpoints(
             state.membership.quorum, state.digests, state.constraints.other_surroundings
@@ -271,7 +274,7 @@ class Leader(Role):
                 agreed=agreed,
                 origin=state.origin,
                 wants_state_digest=self.states.tally.awaited_index(peer),
-                verdict=self.states.tally.verdict(peer),
+                verdict=self.states.tally.verdict(peer) or self.comparison.verdict(peer),
                 match=self._last_acknowledged(progress),
                 wall=state.reported_wall,
                 applied=state.applied,
@@ -509,6 +512,19 @@ class Leader(Role):
         assert comparison.disputed is not None, "no index is disputed"
         fence_state(state, *state.fence.divergence_range(comparison.disputed))
         return Follow(None, state.fence.reason)
+
+    def _repair_without_quorum(self) -> None:
+        """Let the followers adopt the leader's state, if all voters have reported running digests that settle nothing."""
+        state, comparison = self.state, self.comparison
+        if comparison.disputed is None or state.membership.versions.level < DIGESTS_WRITES:
+            return
+        if comparison.issue_verdicts(
+            state.membership.quorum, state.digests, state.now, is_repairing=self.states.is_repairing
+        ):
+            state.outbox.events.append(NoStateRight(comparison.disputed))
+            for peer in self.progress:
+                if (verdict := comparison.verdict(peer)) is not None:
+                    state.fence.record(verdict.to_finding(peer))
 
     # -- comparing whole states
 

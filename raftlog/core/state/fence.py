@@ -49,6 +49,11 @@ class Fence:
         if finding not in self.findings:
             self.findings = (*self.findings, finding)[-MAX_FINDINGS:]
 
+    def end_difference(self, matched: Index) -> None:
+        """Note that the leader has the same digest at an index. A match before the difference proves nothing."""
+        if self.differs is not None and matched >= self.differs.last:
+            self.differs = None
+
     @property
     def active(self) -> bool:
         """Whether the node is fenced."""

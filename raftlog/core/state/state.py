@@ -42,7 +42,7 @@ from raftlog.core.state.disk_health import DiskHealth
 from raftlog.core.state.fence import Fence
 from raftlog.core.state.log import Log
 from raftlog.core.state.wall_clocks import WallClocks
-from raftlog.core.versions import FIRST_RELEASE, MANY_GROUPS, REPORTS_CLOCK, Versions
+from raftlog.core.versions import DIGESTS_WRITES, FIRST_RELEASE, MANY_GROUPS, REPORTS_CLOCK, Versions
 
 
 class Outbox(msgspec.Struct):
@@ -303,7 +303,21 @@ class State:
     @property
     def unfit(self) -> bool:
         """Whether this node is degraded, leaving, cut off or unable to lead, so that another node should lead."""
-        return self.degraded or self.leaving or self.constraints.cut_off or not self._can_lead
+        return (
+            self.degraded
+            or self.leaving
+            or self.constraints.cut_off
+            or self.is_disputed
+            or not self._can_lead
+        )
+
+    @property
+    def is_disputed(self) -> bool:
+        """Whether clients must not see this node's state, because it differs from the leader's.
+
+        A leader below the level `DIGESTS_WRITES` may not end such a difference before its next whole-state comparison.
+        """
+        return self.fence.differs is not None and self.membership.versions.level >= DIGESTS_WRITES
 
     @property
     def lost_whole_log(self) -> bool:

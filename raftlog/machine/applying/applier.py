@@ -17,12 +17,13 @@ import xxhash
 # Calls import these two on first use, which spares clients. A node's files may have been replaced by then.
 import raftlog.machine.applying.plain_calls
 import raftlog.util.redirect  # noqa: F401
-from raftlog.core.deployment import MARK, Code, record_in
+from raftlog.core.deployment import MARK, Code, Switch, record_in
+from raftlog.core.digests import RESULT_BITS
 from raftlog.core.entry import Command, CommandId, Entry, EntryKind, decode_commands
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, ClusterId, EntryId, GroupId, Micros
 from raftlog.core.membership import decode_membership
-from raftlog.core.versions import BEGINS_HISTORY, LEVEL, Versions
+from raftlog.core.versions import BEGINS_HISTORY, DIGESTS_WRITES, LEVEL, Versions
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.code_gate import CodeGate
 from raftlog.machine.applying.command_checks import CommandChecks
@@ -52,7 +53,7 @@ from raftlog.machine.result import Result
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import FORMAT, MAGIC, SnapshotHead
 from raftlog.machine.seal import Seal
-from raftlog.machine.state_kinds import ReadTracker, access_to, for_other_threads
+from raftlog.machine.state_kinds import ReadTracker, access_to, digest_writes, for_other_threads
 from raftlog.machine.state_machine import GROUPS, MACHINE, ApplyStopped, StateMachine
 from raftlog.machine.timer_requests import TimerChange
 from raftlog.machine.undo import Undo
@@ -67,6 +68,7 @@ rise is the upgrade of a cluster that an earlier release restored, and must not 
 _NAMED_COMMANDS = 16
 """Finding the name of a command takes longer than applying a fast command."""
 _DIGEST_AND_CHECKSUM = struct.Struct("<QQ")
+_DIGESTS_AND_WRITES = struct.Struct("<QQQ")
 _kind = attrgetter("kind")
 _encode_results = msgspec.msgpack.Encoder().encode
 
@@ -91,7 +93,10 @@ class Applier:
     log_time: Micros
     """The log time of the last applied entry."""
     digest: int
-    """A running 64-bit hash of all entries, results and events so far. A mismatch means that a replica diverged."""
+    """A running 64-bit hash of all entries, results and events so far. A mismatch means that a replica diverged.
+
+    From the feature level `DIGESTS_WRITES` on, the bits other than `RESULT_BITS` also cover what was written.
+    """
     _entry: Entry | None
     """The entry that is partly applied, if any."""
     may_have_diverged: bool
@@ -170,7 +175,7 @@ class Applier:
         self.queries = QueryRunner(self._runner, isolation, self.checks, lambda: self.applied.index)
         self._clock = EntryClock(self._runner)
         self.migrations = Migrations(
-            self.class_versions, self._runner, self._clock, self.first_versions, self._digest_failed_migration
+            self.class_versions, self._runner, self._clock, self.first_versions, self._digest_migration
         )
         self._sealing = Sealing(self.class_versions, self._runner, self._clock, self.migrations)
         self._is_applying = False
@@ -365,7 +370,10 @@ class Applier:
         assert entry.term >= self.applied.term, f"the term falls from {self.applied} to {entry.id}"
         assert entry.log_time >= self.log_time, f"log time falls from {self.log_time} to {entry.log_time}"
         if entry.kind is EntryKind.NO_OP or not self.gate.has_own_state:
-            self.gate.admit(entry, self._decode(record_in, entry), self.digest, runner.machine)
+            self.gate.admit(entry, record := self._decode(record_in, entry), self.digest, runner.machine)
+            # New code has stood in for the old code, from another snapshot on each node. The gate has compared states.
+            if isinstance(record, Switch) and record.replayed is not None:
+                self.digest = self._digest_of_results
         runner.context.table_limit = self.gate.table_limit
         self._clock.advance(
             entry, self.applied, entry.log_time - self.log_time, self.migrations.versions.level
@@ -445,7 +453,8 @@ class Applier:
 
     def _finish(self, entry: Entry, results: list[Result]) -> None:
         """Fold the entry and its effects into the digest, and mark the entry as applied."""
-        seed = xxhash.xxh3_64_intdigest(_DIGEST_AND_CHECKSUM.pack(self.digest, entry.checksum))
+        previous = self.digest
+        seed = xxhash.xxh3_64_intdigest(_DIGEST_AND_CHECKSUM.pack(self._digest_of_results, entry.checksum))
         self.digest = xxhash.xxh3_64_intdigest(_encode_results(results), seed)
         runner = self._runner
         if rows := runner.event_buffer.rows:
@@ -464,6 +473,7 @@ class Applier:
         self.may_have_diverged = runner.may_have_diverged
         if self.may_have_diverged:
             self.digest = digest_of_state(runner.machine, self.digest)
+        self._digest_writes(previous)
         self.applied = entry.id
         self.log_time = entry.log_time
         self._entry = None
@@ -493,9 +503,23 @@ class Applier:
         self._runner.seal = None
         self._runner.replace_tables(self.tables.after_split(of_child=True))
 
-    def _digest_failed_migration(self, error: BaseException) -> None:
-        self.digest = xxhash.xxh3_64_intdigest(b"migrate", self.digest)
-        self.may_have_diverged |= may_be_local(error)
+    @property
+    def _digest_of_results(self) -> int:
+        return self.digest & RESULT_BITS if self.versions.level >= DIGESTS_WRITES else self.digest
+
+    def _digest_writes(self, previous: int, *, of_all: bool = False) -> None:
+        """Complete a digest that covers the latest results. `previous` is the digest before those results."""
+        if self.versions.level >= DIGESTS_WRITES:
+            writes = digest_writes(self._runner.machine, of_all=of_all)
+            mixed = xxhash.xxh3_64_intdigest(_DIGESTS_AND_WRITES.pack(previous, self.digest, writes))
+            self.digest = mixed & ~RESULT_BITS | self.digest & RESULT_BITS
+
+    def _digest_migration(self, error: BaseException | None) -> None:
+        previous = self.digest
+        if error is not None:
+            self.digest = xxhash.xxh3_64_intdigest(b"migrate", self._digest_of_results)
+            self.may_have_diverged |= may_be_local(error)
+        self._digest_writes(previous, of_all=error is None)
 
     def _decode(self, decode: Callable[[T], R], encoded: T) -> R:
         try:

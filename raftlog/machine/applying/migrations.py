@@ -27,13 +27,13 @@ class Migrations:
         runner: CommandRunner,
         clock: EntryClock,
         versions: Versions,
-        on_failure: Callable[[BaseException], None],
+        on_outcome: Callable[[BaseException | None], None],
     ) -> None:
-        """`on_failure` receives the error of a migration that replicas must compare."""
+        """`on_outcome` is called after a migration that replicas must compare, with its error or None."""
         self._class_versions = class_versions
         self._runner = runner
         self._clock = clock
-        self._on_failure = on_failure
+        self._on_outcome = on_outcome
         self.versions = versions
         self.failed: FailedMigration | None = None
         """The failed migration that keeps an older class of the state machine running, if any."""
@@ -79,7 +79,7 @@ class Migrations:
         except (Exception, SystemExit) as error:  # noqa: BLE001 - all replicas fail, and keep the old class
             self.failed = FailedMigration(versions.command_version, index, describe_error(error))
             if versions.level >= COMPARES_MIGRATIONS:  # the migration may have failed on this replica only
-                self._on_failure(error)
+                self._on_outcome(error)
             self._runner.on_fault(FaultReport(index, None, method, error, has_caller=False))
             return
         finally:
@@ -87,6 +87,7 @@ class Migrations:
         self.failed = None
         if machine is not self._runner.machine:
             self._runner.replace_machine(machine, versions.level)
+            self._on_outcome(None)
 
     def repair_timers(self, previous_level: int, entry: Entry) -> None:
         """Repair the timers once declared errors no longer drop them. A sealed state waits until the seal is lifted."""

@@ -43,6 +43,14 @@ class Plan:
         )
 
     @cached_property
+    def ready_made(self) -> frozenset[str]:
+        """The annotated attributes and tables of ready-made classes, whose layout any release may change."""
+        bases = (base for base in self._class.__mro__ if base.__module__.startswith("statemachines."))
+        return frozenset(
+            name for base in bases if "_attributes" in vars(base) for name in base._attributes.names
+        )
+
+    @cached_property
     def _builder(self) -> TrackerBuilder:
         return TrackerBuilder()
 

@@ -40,7 +40,7 @@ class RecordTracker(NodeTracker):
         super().__init__(node)
         cls: Any = classes_of(node)[0]
         self._class = cls
-        self._names = tuple(fields)
+        self.names = tuple(fields)
         self._name_set = frozenset(fields)
         self.parts = tuple(fields.values())
         self._defaults = {field.name: _default_of(field) for field in node.fields}
@@ -56,7 +56,7 @@ class RecordTracker(NodeTracker):
         self._put: Callable[[Any, str, Any], None] = (
             msgspec.structs.force_setattr if issubclass(cls, msgspec.Struct) else object.__setattr__
         )
-        self.read = _as_tuple_getter(attrgetter, self._names)
+        self.read = _as_tuple_getter(attrgetter, self.names)
 
     def _finds_hook(self) -> bool:
         cls = self._class
@@ -91,7 +91,7 @@ class RecordTracker(NodeTracker):
         except (AttributeError, KeyError) as error:
             missing = getattr(error, "name", None) or error.args[0]
             raise Unstorable("has no value: pass every field to the constructor", f".{missing}") from None
-        fields = list(map(self._adopt_field, self._names, self.parts, given, repeat(adoption)))
+        fields = list(map(self._adopt_field, self.names, self.parts, given, repeat(adoption)))
         extras = self._extras_of(value) if self._may_have_extras else {}
         if extras and not self._has_hook:
             raise self._no_field(next(iter(extras)))
@@ -136,7 +136,7 @@ class RecordTracker(NodeTracker):
         if isinstance(original, tuple):
             return self._class._make(fields)
         record = copy.copy(original) if isinstance(original, msgspec.Struct) else object.__new__(self._class)
-        exhaust(map(self._put, repeat(record), self._names, fields))
+        exhaust(map(self._put, repeat(record), self.names, fields))
         return record
 
     def _extras_of(self, value: Any) -> dict[str, Any]:
@@ -159,7 +159,7 @@ class RecordTracker(NodeTracker):
             return values
         if self._needs_guard or issubclass(cls, tuple):
             return super().track_class(cls, values, adoption)
-        for name, tracker in zip(self._names, self.parts, strict=True):
+        for name, tracker in zip(self.names, self.parts, strict=True):
             column = self._column(values, name) if tracker.has_nodes else []
             if (tracked := tracker.track_restored(column, adoption)) is not column:
                 exhaust(map(self._put, values, repeat(name), tracked))
@@ -191,7 +191,7 @@ class RecordTracker(NodeTracker):
     @cached_property
     def _has_plain_fields(self) -> bool:
         """Whether reading and assigning a field runs none of the user's code, which might fetch `__dict__` again."""
-        members = (getattr_static(self._class, name, None) for name in (*self._names, "__getattribute__"))
+        members = (getattr_static(self._class, name, None) for name in (*self.names, "__getattribute__"))
         return not any(
             isfunction(each) or (isdatadescriptor(each) and not ismemberdescriptor(each)) for each in members
         )
@@ -200,7 +200,7 @@ class RecordTracker(NodeTracker):
         return None
 
     def _undo(self, record: Any, fields: Sequence[Any], hidden: Any) -> None:
-        exhaust(map(self._put, repeat(record), self._names, fields))
+        exhaust(map(self._put, repeat(record), self.names, fields))
 
     def is_plain_write(self, write: Write, adoption: Adoption) -> bool:
         if write[0] is _undo_members:
@@ -222,8 +222,8 @@ class RecordTracker(NodeTracker):
         changed, has_extras = change.detail
         for at, value in zip(changed, change.added, strict=True):
             # The logged fields undo this write too.
-            if (adopted := self._adopt_field(self._names[at], self.parts[at], value, adoption)) is not value:
-                self._put(node, self._names[at], adopted)
+            if (adopted := self._adopt_field(self.names[at], self.parts[at], value, adoption)) is not value:
+                self._put(node, self.names[at], adopted)
         if not self._has_hook:
             if has_extras and (extras := self._extras_of(node)):
                 raise self._no_field(next(iter(extras)))
@@ -261,7 +261,7 @@ class RecordTracker(NodeTracker):
         encoded = self._encoded(after) if is_changed or not all(map(is_, fields, after)) else None
         log.undo(mark)
         if encoded is not None:
-            for at, (name, before) in enumerate(zip(self._names, self._encoded(fields), strict=True)):
+            for at, (name, before) in enumerate(zip(self.names, self._encoded(fields), strict=True)):
                 has_nodes = self.parts[at].has_nodes
                 if (
                     before != encoded[at]

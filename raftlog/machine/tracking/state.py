@@ -10,7 +10,7 @@ from types import FrameType
 from typing import Any, Final, Protocol, TypeVar
 
 from raftlog.core.entry import Command
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, DIGESTS_WRITES, LEVEL
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.rollback import mark_rolled_back
 from raftlog.machine.shard_key import ShardNumbers
@@ -23,6 +23,7 @@ from raftlog.machine.tracking.tracker_builder import prototype_of, why_untrackab
 from raftlog.machine.tracking.trackers import Tracker, Unstorable
 from raftlog.machine.tracking.undo_log import ABSENT, running
 from raftlog.machine.tracking.value_tree import copy_tree, is_same
+from raftlog.machine.tracking.write_digest import WriteDigest
 
 R = TypeVar("R")
 SLOT: Final = "_raftlog_tracked"
@@ -83,6 +84,8 @@ class TrackedState:
         self._commit: Commit | None = None
         self._new_values: NewValues | None = None
         """Exists from the first savepoint of a call on."""
+        self._digest: WriteDigest | None = None
+        """Exists while raftlog runs the calls at the level `DIGESTS_WRITES` or later."""
         self._start_afresh()
 
     def _start_afresh(self) -> None:
@@ -153,7 +156,7 @@ class TrackedState:
     ) -> Result:
         try:
             if (result := apply(machine, command, context)).kind is _OK:
-                self._finish(machine)
+                self._finish(machine, context.ordinal)
                 return result
         except BaseException as error:
             self._roll_back(machine)
@@ -176,7 +179,7 @@ class TrackedState:
             context._atomic_machine = machine
         try:
             result = work(*args)
-            self._finish(machine)
+            self._finish(machine, contexts[0].ordinal if contexts else None)
             return result
         except BaseException:
             self._roll_back(machine)
@@ -283,7 +286,8 @@ class TrackedState:
                 written.add(tracker)
         return self._shard is None or not self._has_foreign_write(self._shard, members)
 
-    def _finish(self, machine: Any) -> None:
+    def _finish(self, machine: Any, ordinal: int | None) -> None:
+        """Commit the writes of the command with this ordinal, or with None those made outside any call."""
         members = self._read(machine)
         if (commit := self._commit) is None:
             commit = self._plain_commit
@@ -291,6 +295,11 @@ class TrackedState:
                 commit, members = self._check(machine), self._read(machine)
         if self._written is not None:
             self._raise_versions(self._written, members, commit)
+        if (digest := self._digest) is not None and (before := self._members) is not None:
+            if ordinal is None:
+                digest.skip_commit(members, before, self.nodes)
+            else:
+                digest.add_commit(ordinal, members, before, self.nodes)
         if commit.gone or commit.stale_orders:
             commit.finish()
         self.log.writes.clear()
@@ -412,6 +421,13 @@ class TrackedState:
         if level < COMMANDS_ARE_ATOMIC:
             self.release()
         self.level = level
+        if level < DIGESTS_WRITES:
+            self._digest = None
+        elif self._digest is None and self.is_managed:
+            self._digest = WriteDigest([name for name in self.plan.hints if name not in self.plan.ready_made])
+            if self._members is not None:
+                self.settle(machine)
+                self._digest.follow(self._members)
         if (store := getattr(machine, "_raftlog_store", None)) is not None:
             store.set_level(machine, level)
 
@@ -421,13 +437,15 @@ class TrackedState:
         if self._members is not None:
             self.log.close()
             self._start_afresh()
+            if self._digest is not None:
+                self._digest.follow({})
 
     def settle(self, machine: Any) -> None:
         """Adopt what has been assigned outside any call. A value that no snapshot can hold stays, but unchecked."""
         if self._members is not None:
             outer, running.state, self._shard = running.state, self, None
             try:
-                self._finish(machine)
+                self._finish(machine, None)
                 return
             except TypeError:  # such as a mock that a unit test has stored
                 self._commit = None
@@ -471,6 +489,8 @@ class TrackedState:
             running.state = outer
         self.log.writes.clear()
         self._members = self._read(machine).copy()
+        if self._digest is not None:
+            self._digest.follow(self._members)
         self._versions.update({name: self._versions.get(name, 0) + 1 for name in self.plan.hints})
 
     def _adopt_initial(self, name: str, value: Any, commit: Commit, *, is_strict: bool) -> Any:
@@ -484,6 +504,20 @@ class TrackedState:
         with suppress(RecursionError):
             [value] = self._trackers[name].track_restored([copy_tree(value)], commit)
         return value
+
+    def take_digest(self, machine: Any, *, of_all: bool) -> int:
+        """Return a hash of the tables and of the changes since the last call, or with `of_all` of the whole state."""
+        if self._digest is None:
+            return 0
+        if of_all:
+            self._digest.add_state(self._read(machine))
+        if (store := getattr(machine, "_raftlog_store", None)) is None:
+            return self._digest.take()
+        store.store_standing()  # or else a query would decide when the rows of `__init__` begin to count
+        tables = (
+            (name, table.rows) for name, table in store.tables.items() if name not in self.plan.ready_made
+        )
+        return self._digest.take((name, rows.totals.digest) for name, rows in tables if rows.count)
 
     def committed_members(self, machine: Any) -> dict[str, Any]:
         """Return the instance's members without the assignments of the running call. For any thread."""

@@ -127,7 +127,7 @@ class ReplicaReads:
 
     def refusal(self) -> Result:
         """Return the error reply to a query that cannot run."""
-        reason = self._state.why_fenced
+        reason = self._state.why_hidden
         return self._errors.fenced(reason) if reason else self._errors.cannot_apply()
 
     def query_later(self, ask: Callable[[], Answer]) -> "asyncio.Future[Result]":

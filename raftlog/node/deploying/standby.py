@@ -456,11 +456,10 @@ class Standby:
             raise
         self._replica.stand_by(self._base_index)
         is_unchecked = code is None and self._accepts_replay
-        return _Replay(
-            helper,
-            self._base,
-            None if is_unchecked else self._replica.replay.expected_after(self._base_index),
-        )
+        expected = None if is_unchecked else self._replica.replay.expected_after(self._base_index)
+        if expected is not None:
+            expected.compares_writes = code is not None
+        return _Replay(helper, self._base, expected)
 
     async def _apply_up_to_own_turn(self, replay: _Replay, entries: Sequence[Entry]) -> None:
         """Stop before a switch to the node's own code, which the helper may run too if only settings differ."""

@@ -10,7 +10,7 @@ from zlib import crc32
 
 import msgspec
 
-from raftlog.core.digests import Unreproduced
+from raftlog.core.digests import Unreproduced, have_same_results
 from raftlog.core.entry import Entry, EntryKind, decode_commands
 from raftlog.core.ids import EntryId, Index, Micros
 from raftlog.machine.applying.applier import Applier
@@ -33,6 +33,8 @@ class Mismatch(msgspec.Struct, frozen=True):
 
     recorded: Unreproduced
     text: str
+    is_of_writes: bool = False
+    """Whether only the writes differ, and no result, event or timer."""
 
 
 class OtherHistory(Exception):
@@ -48,6 +50,8 @@ class ExpectedResults:
         self._entries = records.pop_entries()
         self._next = next(self._entries, None)
         self.results_equal_at = self.state_equal_at = start
+        self.compares_writes = True
+        """False if other code stands in for the code that has left the records."""
         states = [
             state
             for state in sorted(records.states, key=attrgetter("index"))
@@ -79,9 +83,12 @@ class ExpectedResults:
         if (record := self._next) is not None and record.index == entry.index:
             if record.term != entry.term:
                 raise OtherHistory(f"{entry.id} was recorded as {EntryId(record.term, record.index)}")
-            if record.digest != digest:
+            if not have_same_results(record.digest, digest):
                 text = self._describe(entry, results, record, faults)
                 return Mismatch(Unreproduced(entry.index, record.digest), text)
+            if record.digest != digest and self.compares_writes:
+                text = f"{self._commands_since(self.results_equal_at, entry)} now writes another value"
+                return Mismatch(Unreproduced(entry.index, record.digest), text, is_of_writes=True)
             self.results_equal_at = entry.index
         if (expected := self.states.pop(entry.index, None)) is not None:
             if state is None or state.digest != expected:

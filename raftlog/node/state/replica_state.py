@@ -140,6 +140,7 @@ class ReplicaState:
         queue, is_halted = self.apply_queue, self.replay.mismatch is not None
         return standings_of(
             self._fence.reason != "",  # FENCED
+            self._fence.differs is not None and self.raft.state.is_disputed,  # DISPUTED
             queue.is_standby,  # STANDBY
             is_halted,  # HALTED
             queue.stopped and not is_halted,  # STOPPED
@@ -194,6 +195,13 @@ class ReplicaState:
     @property
     def why_fenced(self) -> str:
         return self._fence.reason
+
+    @property
+    def why_hidden(self) -> str:
+        """Why the replica is fenced or disputed, or ""."""
+        if self._fence.active or self._fence.differs is None or not self.raft.state.is_disputed:
+            return self._fence.reason
+        return f"its state differs from the leader's {self._fence.differs.where}"
 
     @property
     def applied(self) -> Index:

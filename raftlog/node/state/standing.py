@@ -15,6 +15,8 @@ class Standing(Enum):
 
     FENCED = auto()
     """The state **is** wrong, because a quorum has another digest. Ends when a peer's snapshot has proved right."""
+    DISPUTED = auto()
+    """The state differs from the leader's, and either may be right. Ends when the digests match, or the node leads."""
     STANDBY = auto()
     """The node's code is not in force. Ends with a switch to that code (`raftlog.node.deploying`)."""
     HALTED = auto()
@@ -66,6 +68,9 @@ class Permissions(NamedTuple):
 
 _ALLOWED: Final = {
     Standing.FENCED: "take_calls validate apply inspect end_reads compact",
+    Standing.DISPUTED: (  # this lasts as long as a voter is away, so the log must still be compacted
+        "take_calls validate apply inspect end_reads save compact"
+    ),
     Standing.STANDBY: "apply compact share serve_events vouch",
     Standing.HALTED: "take_calls validate compact share",
     Standing.STOPPED: "take_calls validate compact share serve_events vouch",

@@ -39,6 +39,7 @@ class Expectations:
     `n1 base 3@2`                               the entry up to which n1's log is compacted
     `n1 impaired`                               n1 has lost entries that it had acknowledged
     `n1 fenced [words]`                         n1 is fenced for a wrong state (the reason contains the words)
+    `n1 disputed`, `n1 not disputed`            n1 hides a state that differs from its leader's
     `n1 full`, `n1 slow`                        n1's disk has no space, or is far slower than others
     `n1 not impaired`                           likewise for outdated, fenced, full and slow
     `n1 differs n2 3..7`, `n1 differs none`     nodes known to have diverged, and between which indexes
@@ -111,6 +112,8 @@ class Expectations:
                 _compare(rest, {"term": term, "vote": vote, "last": disk.last}, {})
             case ("fetches", what):
                 _equal("its fetch", "nothing" if server.fetch is None else server.fetch.last, what)
+            case ("disputed",) | ("not", "disputed"):
+                _equal("its dispute", server.running.state.is_disputed, str(words[0] != "not"))
             case ("impaired", peer):
                 peers = [event.peer for event in self._events(name, PeerImpaired)]
                 _hold(node(peer) in peers, f"it cannot serve {peers}")

@@ -1,13 +1,16 @@
 """Replicas whose states differ: found by digests of results or of whole states, fenced, and restored from a peer."""
 
 import asyncio
+import itertools
 from functools import partial
 
 import pytest
 
+from raftlog import Machine, command, query
 from raftlog.core.digests import Origin
 from raftlog.core.ids import META_GROUP
 from raftlog.core.raft import Raft
+from raftlog.core.versions import LEVEL
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind
 from raftlog.node import Node, state_comparison
@@ -19,10 +22,13 @@ from tests.support.cluster import (
     SimulatedCluster,
     add,
     additions,
+    call,
     cluster_test,
     follower_of,
+    followers_of,
     leader_of,
     machine_of,
+    node_of,
     run_cluster,
     submit,
     wait_for_equal_states,
@@ -249,3 +255,81 @@ def test_states_are_compared_periodically(monkeypatch: pytest.MonkeyPatch) -> No
 
     monkeypatch.setattr(state_comparison, "COMPARISON_INTERVAL", 20_000_000)
     run_cluster(scenario)
+
+
+class Addresses(Machine):
+    """Stores another value on each node, as `id()` would, and shows that in no result."""
+
+    last: int = 0
+
+    @command
+    def store(self) -> None:
+        self.last = next(_ADDRESSES)
+
+    @query
+    def read(self) -> int:
+        return self.last
+
+
+_ADDRESSES = itertools.count(1)
+
+
+def serving_hosts(world: SimulatedCluster) -> list[Host]:
+    return [host for host in world.hosts if host.node is not None and host.node.serving]
+
+
+async def diverge(world: SimulatedCluster) -> int:
+    """Let all running nodes differ, wait until only the leader serves, and return the leader's value."""
+    await call(world, encode_call(Addresses.store))
+    began = world.loop.time()
+    while serving_hosts(world) != [leader_of(world)]:
+        assert world.loop.time() - began < 4 * world.settings.heartbeat / 1e6
+        await asyncio.sleep(0.001)
+    return machine_of(leader_of(world)).last
+
+
+@cluster_test(seed=1, machine=Addresses, first_level=LEVEL)
+async def test_followers_stop_serving_and_adopt_the_leaders_state_if_all_differ(
+    world: SimulatedCluster,
+) -> None:
+    await wait_for_equal_states(world)
+    acknowledged = await diverge(world)
+    await wait_for_equal_states(world)
+    assert [machine_of(host).last for host in world.hosts] == [acknowledged] * 3
+    await world.crash()
+    await world.start_again()
+    await wait_for_equal_states(world)
+    assert [machine_of(host).last for host in world.hosts] == [acknowledged] * 3
+
+
+@cluster_test(seed=2, machine=Addresses, first_level=LEVEL)
+async def test_no_state_is_replaced_while_a_voter_is_away(world: SimulatedCluster) -> None:
+    await wait_for_equal_states(world)
+    follower, away = followers_of(world)
+    await away.crash()
+    acknowledged, index = await diverge(world), node_of(follower).status().applied
+    await asyncio.sleep(10)
+    assert machine_of(follower).last != acknowledged
+    answer = node_of(follower).query(META_GROUP, 1, encode_call(Addresses.read))
+    assert b"its state differs from the leader's since some entry of" in answer.body
+    [sentence] = (each for each in node_of(follower).impairments if "serves no queries" in each)
+    assert f"to {index};" in sentence
+    assert "id()" in sentence
+    await away.start()
+    await wait_for_equal_states(world)
+    assert [machine_of(host).last for host in world.hosts] == [acknowledged] * 3
+
+
+@cluster_test(seed=3, machine=Addresses, first_level=LEVEL)
+async def test_repairs_become_rarer_if_every_command_diverges(world: SimulatedCluster) -> None:
+    await wait_for_equal_states(world)
+    leader, states = leader_of(world), []
+    for _ in range(300):
+        await call(world, encode_call(Addresses.store))
+        await asyncio.sleep(0.1)
+        if (state := machine_of(follower_of(world))) not in states:
+            states.append(state)
+    assert 3 <= len(states) <= 8
+    assert leader_of(world) is leader
+    await asyncio.sleep(32)
+    await wait_for_equal_states(world)

@@ -31,18 +31,16 @@ def test_the_table_has_a_row_of_known_permissions_for_each_standing():
 def test_no_combination_shows_a_state_that_is_partial_or_in_doubt():
     for holds in product((False, True), repeat=len(Standing)):
         standings, may = standings_of(*holds)
-        is_wrong = bool(standings & {Standing.FENCED, Standing.HALTED, Standing.UNVERIFIED})
-        assert (
-            may.query
-            == may.save
-            == may.run_timers
-            == (standings <= {Standing.QUARANTINED, Standing.OLD_FAULT})
+        is_wrong = bool(
+            standings & {Standing.FENCED, Standing.DISPUTED, Standing.HALTED, Standing.UNVERIFIED}
         )
+        assert may.query == may.run_timers == (standings <= {Standing.QUARANTINED, Standing.OLD_FAULT})
+        assert may.save == (standings <= {Standing.QUARANTINED, Standing.OLD_FAULT, Standing.DISPUTED})
         assert may.query <= may.end_reads <= may.inspect <= may.validate <= may.take_calls
         assert may.query <= may.lead <= (may.apply and may.validate and not is_wrong)
         assert may.serve_events is not is_wrong
         assert may.vouch == (not is_wrong and Standing.QUARANTINED not in standings)
-        assert may.share == (Standing.FENCED not in standings)
+        assert may.share == standings.isdisjoint({Standing.FENCED, Standing.DISPUTED})
         assert may.compact == (Standing.OLD_FAULT not in standings)
 
 
