@@ -1,8 +1,8 @@
 """The digests by which replicas detect that their state machines have diverged.
 
 A *running digest* is updated with every applied entry and covers the results and writes of commands. Each core
-keeps recent running digests in `Digests`, and heartbeats carry them as `Checkpoint`s. A `StateDigest` covers the whole state,
-and is computed only when the leader asks for it.
+keeps recent running digests in `Digests`, and heartbeats carry them as `Checkpoint`s. A `StateDigest` covers the whole
+state, and is computed only when the leader asks for it.
 """
 
 from collections.abc import Sequence

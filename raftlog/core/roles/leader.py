@@ -514,7 +514,7 @@ class Leader(Role):
         return Follow(None, state.fence.reason)
 
     def _repair_without_quorum(self) -> None:
-        """Let the followers adopt the leader's state, if all voters have reported running digests that settle nothing."""
+        """Let the followers adopt the leader's state, if no quorum of all voters shares a running digest."""
         state, comparison = self.state, self.comparison
         if comparison.disputed is None or state.membership.versions.level < DIGESTS_WRITES:
             return

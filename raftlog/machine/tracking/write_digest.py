@@ -261,9 +261,8 @@ def canonical(value: Any, skipped: Container[int] = ()) -> Any:
     if id(value) in skipped:
         return None
     if isinstance(value, set | frozenset):
-        return _sorted(
-            _all_canonical((set if isinstance(value, set) else frozenset).__iter__(value), skipped)
-        )
+        members = set.__iter__(value) if isinstance(value, set) else frozenset.__iter__(value)
+        return _sorted(_all_canonical(members, skipped))
     if isinstance(value, dict):
         keys, items = _all_canonical(dict.keys(value), skipped), _all_canonical(dict.values(value), skipped)
         return _sorted(list(zip(keys, items, strict=True)))
@@ -292,8 +291,8 @@ def _canonical_leaf(value: Any) -> Any:
     if type(value).__module__ == "ipaddress":  # the text of some IPv6 addresses depends on Python's version
         address, network = getattr(value, "network_address", value), getattr(value, "network", value)
         return address.packed, getattr(network, "prefixlen", None)
-    has_text = type(value).__str__ is not object.__str__  # the default shows an address in memory
-    return str(value) if has_text else None
+    cls: Any = type(value)
+    return None if cls.__str__ is object.__str__ else str(value)  # the default shows an address in memory
 
 
 def _sorted(items: list[Any]) -> list[bytes]:

@@ -188,7 +188,7 @@ def test_queries_failures_and_removed_objects_do_not_count():
 
 
 @pytest.mark.parametrize(
-    ("move", "write"),
+    "move, write",
     [
         (lambda shop: shop.line.pop(0), lambda shop: shop.line[100].tags.append("x")),
         (lambda shop: shop.line.__delitem__(slice(50)), lambda shop: shop.line[70].tags.append("x")),
@@ -326,7 +326,7 @@ def test_the_arrays_that_are_hashed():
 
 
 @pytest.mark.parametrize(
-    ("value", "expected"),
+    "value, expected",
     [
         (-float("nan"), "nan"),
         ({"b": 1.5, "a": None}, [b"\x92\xa1a\xc0", b"\x92\xa1b\xcb?\xf8\0\0\0\0\0\0"]),
