@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from jepsen_like.injection.unseen_exceptions import UnseenExceptionWarning
     from jepsen_like.real.async_cluster import AsyncApplication, AsyncFault, AsyncRaftCluster
     from jepsen_like.real.handles import ActiveFault, Application, Chaos
-    from jepsen_like.real.raft_cluster import NondeterminismWarning, RaftCluster
+    from jepsen_like.real.raft_cluster import RaftCluster
     from jepsen_like.real.system import HostFailed
     from jepsen_like.user.client import Operation, SimulatedClient
     from jepsen_like.user.cluster import SimulatedApplication, SimulatedCluster
@@ -42,7 +42,6 @@ __all__ = [
     "FaultMissed",
     "FaultMissedWarning",
     "HostFailed",
-    "NondeterminismWarning",
     "Operation",
     "RaftCluster",
     "Report",
@@ -69,7 +68,6 @@ _MODULES = {
     "FaultMissed": "jepsen_like.injection.traffic",
     "FaultMissedWarning": "jepsen_like.injection.missed_faults",
     "HostFailed": "jepsen_like.real.system",
-    "NondeterminismWarning": "jepsen_like.real.raft_cluster",
     "Operation": "jepsen_like.user.client",
     "RaftCluster": "jepsen_like.real.raft_cluster",
     "Report": "jepsen_like.user.outcome",

@@ -10,7 +10,6 @@ import asyncio
 import os
 import sys
 import threading
-import warnings
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
@@ -68,14 +67,10 @@ Given: TypeAlias = type[StateMachine] | str
 _DISKS = ("local", "volatile", "unsynced")
 _EXCEPTIONS_FILE = "unseen-exceptions.jsonl"
 _REMEDY = (
-    "Commands must be deterministic: they may not read a clock, randomness or anything else outside the state, and "
-    "queries may change nothing. A difference in 'client sessions' means that a command has returned different "
-    "results. `jepsen_like.simulate` finds the line; see `raftlog docs state-machines#common-mistakes`."
+    "A command must not depend on its host, on id() or on anything else outside the state. A difference in "
+    "'client sessions' means that a command has returned different results. `jepsen_like.simulate` finds the line; "
+    "see `raftlog docs state-machines#common-mistakes`."
 )
-
-
-class NondeterminismWarning(UserWarning):
-    """A state machine on a real node has used a clock, randomness or the outside world. The message names the line."""
 
 
 class NotEqual(ErrorWithLogs, AssertionError):
@@ -326,8 +321,7 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
         """Heal the cluster, wait for the handlers and the nodes to catch up, and compare their states and their logs.
 
         Call this method last in a test, because it stops all nodes until the next `heal`. Faults that never
-        fired cause a `FaultMissedWarning`, exceptions that no caller saw an `UnseenExceptionWarning`, and a command
-        that uses a clock, randomness or the outside world a `NondeterminismWarning`.
+        fired cause a `FaultMissedWarning`, and exceptions that no caller saw an `UnseenExceptionWarning`.
 
         The comparison is that of `raftlog compare`, and covers every state machine, including tables and SQL. A
         cluster of one node has nothing to compare.
@@ -344,9 +338,7 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
         differences, omissions = self._wait(compare_states(self._cluster))
         if differences:
             raise NotEqual(
-                "\n".join(
-                    ("the nodes' states differ:", *differences, *omissions, *(self._effects() or [_REMEDY]))
-                ),
+                "\n".join(("the nodes' states differ:", *differences, *omissions, _REMEDY)),
                 logs=self.last_words(),
             )
         if omissions:
@@ -367,8 +359,6 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
         show_output(output.decode(errors="replace").rstrip(), "on the nodes")
         outcomes = self._handles.watch.pop_outcomes(has_new_code=self._faults.is_upgraded)
         texts, self._unreported = self._unseen_texts(), []
-        if effects := _effects_in(output):
-            warnings.warn("\n".join(effects), NondeterminismWarning, stacklevel=3)
         warn_unseen(texts, stacklevel=4)
         report_misses(outcomes.values())
 
@@ -377,12 +367,6 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
             file.seek(self._shown_bytes)
             return file.read()
         return b""
-
-    def _effects(self) -> list[str]:
-        """Return the nodes' reports of nondeterministic lines, also those that an earlier test has caused."""
-        with suppress(FileNotFoundError):
-            return _effects_in((self.directory / OUTPUT_FILE).read_bytes())
-        return []
 
     def _unseen_texts(self) -> list[str]:
         """Return a description of each exception that no caller has seen, and that has caused no warning yet."""
@@ -397,7 +381,7 @@ class RaftCluster(ClusterFaults[ActiveFault], BlockingEndpoints):
 
     def _problems(self) -> list[str]:
         """Return what has gone wrong on the nodes, which may be the cause of a failed test."""
-        problems = [*self._effects(), describe_unseen(self._unseen_texts())]
+        problems = [describe_unseen(self._unseen_texts())]
         for host in self._cluster.members:
             if host.exit_code is not None:
                 last_line = host.last_words().rstrip().rpartition("\n")[2]
@@ -556,12 +540,6 @@ def raft_cluster(
         finally:
             _wait(loop, cluster.__aexit__(None, None, None))
     blocking._report()
-
-
-def _effects_in(output: bytes) -> list[str]:
-    """Return the different reports of nondeterministic lines in the nodes' output."""
-    lines = output.decode(errors="replace").splitlines()
-    return list(dict.fromkeys(line.partition(EFFECT_WARNING)[2] for line in lines if EFFECT_WARNING in line))
 
 
 def check_options(options: Mapping[str, object], *further: str) -> None:

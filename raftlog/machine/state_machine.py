@@ -67,7 +67,7 @@ The client was told that the command had no effect, so no later version of the c
 
 
 class Context:
-    """A command's position and time in the log: all that it may depend on besides its arguments and the state.
+    """A command's position and time in the log, and its access to sessions, timers and events.
 
     One object is reused for all commands and is valid only during the call. Store its values, never the object.
 
@@ -195,7 +195,7 @@ class Context:
 
     @property
     def now(self) -> datetime:
-        """`log_time` as a `datetime` in UTC, equal on all replicas. Use this property in place of `datetime.now()`.
+        """`log_time` as a `datetime` in UTC, equal on all replicas. In a command, `datetime.now(UTC)` gives the same.
 
         Raises:
             RuntimeError: some members still run a release without this property.
@@ -224,8 +224,8 @@ class Context:
     def unique_id(self) -> UUID:
         """The command's id, which is unique across shards, state machines and restores; equal on all replicas.
 
-        Use this property in place of `uuid4()`. The id is a hash of the command's group, position and log time in
-        the format of version 4, so a collision is as unlikely as with `uuid4`. The id can be guessed, and does not
+        The id is a hash of the command's group, position and log time in the format of version 4, so a collision is
+        as unlikely as with `uuid4()`. Unlike the result of `uuid4()`, the id can be guessed. It does not
         sort by time. A command has one id; derive further ids with `uuid5(context.unique_id, name)`.
 
         Raises:
@@ -247,7 +247,7 @@ class Context:
 
     @property
     def random(self) -> Random:
-        """A random generator that produces the same values on all replicas.
+        """A random generator that produces the same values on all replicas. For values that nobody can guess, use `secrets`.
 
         The seed is the command's identity and log time. The identity alone would repeat the keys in a state that
         came from another cluster, such as after a restore.
@@ -493,8 +493,8 @@ class StateMachine(ABC):
 
     Most users want `Machine`, which implements this interface with typed methods.
 
-    The author must ensure that the same commands produce the same state and results on every replica. So never read
-    a clock, the environment, hash order or the `random` module. An exception from `apply` becomes the result
+    The same commands must produce the same state and results on every replica. The sandbox sees to clocks and random
+    values (see `Machine`), but never depend on the host or on `id()`. An exception from `apply` becomes the result
     `FAULT`. The command's events and timer changes are discarded, but raftlog cannot roll back the state of a
     byte-level class. A local failure such as MemoryError stops applying on that node instead. That node rebuilds its
     state and tries again. After a `RecursionError` or an `OSError`, which replicas may hit at different points,

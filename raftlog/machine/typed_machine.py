@@ -113,6 +113,10 @@ class Machine(StateMachine):
     timer's command, `session_ended` and `begin_history`. A query's changes are undone when it returns. A state that a
     class saves with its own `capture`, `write` and `restore` is neither rolled back nor checked.
 
+    Commands, hooks and migrations run in a sandbox. Clocks give the log's time in UTC, and random values are equal on
+    all replicas. Using the network, starting a process or thread, or changing a file fails the command. Constructors
+    run outside the sandbox (`raftlog docs state-machines#time-and-randomness`).
+
     Defining a class whose types would not behave the same on all replicas raises `MachineRefused`.
 
     Rules for the state:
@@ -147,7 +151,7 @@ class Machine(StateMachine):
 
     - sets an unannotated attribute, or has an annotated attribute that cannot be saved;
     - changes a mutable object of the class body, or a global that it also reads. For a memo, use `functools.cache`;
-    - lets two attributes share a mutable object in `__init__`;
+    - has an initial value that varies, or lets two attributes share a mutable object in `__init__`;
     - stores a `bytearray`, or a container class other than `dict`, `defaultdict`, `Counter`, `OrderedDict`,
       `SortedDict`, `list`, `deque`, `set`, and a `SortedList` of immutable items;
     - has objects that can change as the keys of a dict, or as the members of a set;

@@ -1,4 +1,4 @@
-"""What clients without addresses find under the fixtures, and the warning for a nondeterministic command."""
+"""What clients without addresses find under the fixtures."""
 
 import os
 import sys
@@ -10,7 +10,6 @@ from tests.support.processes import TIMEOUT, run_program
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 NOTES = """
-import uuid
 from raftlog import BlockingClient, Machine, command
 
 client = BlockingClient()
@@ -22,10 +21,6 @@ class Notes(Machine):
     def add(self) -> int:
         self.count += 1
         return self.count
-
-    @command
-    def draw(self) -> None:
-        uuid.uuid4()
 """
 TESTS = """
 import os, subprocess, sys
@@ -46,7 +41,6 @@ def test_none():
 @pytest.mark.raft_cluster(nodes=1, tls=True)
 def test_second(raft_cluster):
     assert client.call(Notes.add) == 1
-    client.call(Notes.draw)
 
 @pytest.fixture(scope="session")
 def nodes(shared_raft_cluster):
@@ -71,5 +65,3 @@ def test_a_modules_client_follows_the_tests_clusters(tmp_path):
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"]
     done = run_program(command, cwd=tmp_path, timeout=4 * TIMEOUT, env={**os.environ, "COLUMNS": "300"})
     assert "6 passed" in done.stdout, done.stdout
-    assert done.stdout.count("NondeterminismWarning") == 1
-    assert "NondeterminismWarning: Notes.draw (notes.py, line 17) uses uuid.uuid4()" in done.stdout

@@ -17,7 +17,7 @@ DOCS = ROOT / "docs"
 BLOCK = re.compile(r"^```(python|text)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 MISTAKES = "state-machines.md#common-mistakes"
 BUGS = {
-    MISTAKES: "bank board inbox payouts primes ranking seats tags tasks tickets upgrade visits wallet",
+    MISTAKES: "bank board inbox payouts primes ranking seats tasks tickets upgrade wallet",
     "simulate.md": "cell stock",
 }
 MORE_EXAMPLES = {MISTAKES: [Path(__file__).with_name("more_mistakes.md")]}
