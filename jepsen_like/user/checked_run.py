@@ -237,7 +237,6 @@ def _replay(
     )
     with sealed():
         defect = audit.run(log)
-    # Another process has a different hash seed, which exposes dependence on the iteration order of sets.
     if defect is None and other_process is not None:
         defect = other_process.compare(log, audit, slow=slow if run.outcome == "passed" else None)
     if defect is None and not code.generates_calls and isinstance(code.machine, type):

@@ -35,7 +35,7 @@ class GeneratedWorkload:
     def __init__(
         self, machine: type[StateMachine], invariant: Invariant | None, *, another_process: bool
     ) -> None:
-        hash_seeds = (1, 2) if another_process else ()
+        hash_seeds = None if another_process else ()
         self._machine = machine
         self._replicas = Replicas(machine, (), hash_seeds, invariant=invariant, is_observed=True)
         self._commands: list[bytes] = []
@@ -70,7 +70,7 @@ class GeneratedWorkload:
         """
         logs: list[GeneratedLog] = []
         failure = check_generated(
-            self._replicas, [f"{seed}/{number}" for number in range(LOGS_PER_SEED)], logs=logs, rotates=True
+            self._replicas, [f"{seed}/{number}" for number in range(LOGS_PER_SEED)], logs=logs
         )
         self._commands = [body for generated in logs for body in generated.commands]
         # Nothing carries over to the next seed, which may run alone or in another worker.

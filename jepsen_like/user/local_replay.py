@@ -6,6 +6,7 @@ actions=...)` replays such a script.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from random import Random
 from typing import Any, TypeAlias
 
@@ -17,6 +18,7 @@ from raftlog.checks.command_log import START, entry_for, entry_of
 from raftlog.checks.diagnosis.failure_trace import SeenCall
 from raftlog.checks.formatting import call_text, short_repr
 from raftlog.checks.replay import stepped_factory, users_machine
+from raftlog.checks.state_access import at_log_time
 from raftlog.core.entry import Entry, encode_commands
 from raftlog.core.ids import GroupId, Micros
 from raftlog.machine.applying.applier import Applier
@@ -163,7 +165,8 @@ class _LocalMachine:
             index, time = applier.applied.index + 1, self._now
             self._result.log.append(entry_of([body], index, time, machine.version, applier.group))
             [result] = applier.apply(self._result.log[-1])
-            if (problem := self._code.broken_invariant(users_machine(applier))) is not None:
+            check = partial(self._code.broken_invariant, users_machine(applier))
+            if (problem := at_log_time(machine, applier.log_clock, check)) is not None:
                 raise Violation("invariant", problem)
         await asyncio.sleep(delay_random.choice(_DELAYS))
         return result, position

@@ -6,7 +6,7 @@ from typing import TypeVar, cast
 from jepsen_like.sim.verdict import Violation
 from jepsen_like.user.probe import PROBE_BODIES
 from raftlog.checks.debugging import observed
-from raftlog.checks.detectors.side_effects import EffectDetector, OutsideEffect
+from raftlog.checks.detectors.host_reads import run_watched
 from raftlog.checks.detectors.timeout import SLOW_ADVICE, CommandTimeout, run_limited
 from raftlog.checks.detectors.tracing import describe
 from raftlog.checks.formatting import query_advice
@@ -17,6 +17,7 @@ from raftlog.machine.applying.faults import stops_applying
 from raftlog.machine.applying.partial_updates import run_with_final_check
 from raftlog.machine.protocols import FollowsVersion
 from raftlog.machine.result import Result
+from raftlog.machine.sandbox.calls import OutsideEffect
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.testing.determinism_guard import Unsealed
 
@@ -40,15 +41,13 @@ class MonitoredMachine(MachineWrapper):
         self._report = report
         self._allow_faults = allow_faults
         self._is_state_small = True
-        self._effect_detector = EffectDetector()
 
     def _run(self, work: Callable[[], T], context: Context, ended_session: int = 0) -> T:
-        """Run user code with side effect detection and a CPU time limit."""
+        """Run user code under a CPU time limit, and look for reads of the host."""
         # The log time tells apart the entries of different shards.
         with observed(lambda: (context.index, context.ordinal, context.log_time, ended_session)):
             return run_limited(
-                lambda: run_with_final_check(self.inner, lambda: self._effect_detector.run(work)),
-                MAX_CALL_SECONDS,
+                lambda: run_watched(lambda: run_with_final_check(self.inner, work)), MAX_CALL_SECONDS
             )
 
     def apply(self, command: bytes, context: Context) -> Result:
@@ -88,9 +87,7 @@ class MonitoredMachine(MachineWrapper):
         return f"{self.inner.method_of(body)} (entry {index}, command {ordinal})"
 
     def _report_exception(self, call_name: str, error: BaseException) -> None:
-        if isinstance(error, Unsealed):
-            self._report(Violation("sealed", f"{call_name}: {error}"))
-        elif isinstance(error, OutsideEffect):
+        if isinstance(error, OutsideEffect):
             self._report(Violation("sealed", f"{call_name}: {error}"))
         elif isinstance(error, CommandTimeout):
             self._report(Violation("slow", f"{call_name} {error}: {SLOW_ADVICE}"))

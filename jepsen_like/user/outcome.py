@@ -110,8 +110,8 @@ class SimulationFailed(Portable, AssertionError):
     The message names one of these checks:
 
     - `determinism`: the same log gave other results or another state in another process.
-    - `sealed`: a command used a clock, randomness, the environment, files, sockets, threads or processes, or
-      depends on a value that its module read from those at import time.
+    - `sealed`: a command tried to use the network, start a process or thread, or change a file. Or it depends on its
+      host, such as the environment, or on a value that its module read at import time.
     - `rollback`: a command raised an error, and its changes were not undone: the class saves its own state, or a
       write such as `list.append(items, item)` bypassed raftlog.
     - `split`: the state could not be divided, or its division lost, duplicated or misplaced data.

@@ -89,8 +89,8 @@ def shrink_commands(
     machine = code.machine
     if not (isinstance(machine, type) and issubclass(machine, Machine)):
         return ""
-    # Start only the replay subprocesses that this kind of violation needs, one per hash seed.
-    hash_seeds = {"determinism": (1, 2), "slow": (1,)}.get(violation.oracle, ()) if another_process else ()
+    # Start a replay subprocess only if this kind of violation needs it.
+    hash_seeds = None if another_process and violation.oracle in ("determinism", "slow") else ()
     with Replicas(
         machine,
         (),

@@ -134,9 +134,9 @@ def simulate(
             simulated, and is scaled down on a very slow computer. The limit is ten times higher for generated
             calls, whose arguments may be larger than those of real clients. A command close to the limit can pass
             on one host and fail on another.
-        another_process: whether to replay every log in a process with a different hash seed. That process must be
-            able to import the class, so pass False for a class that is defined inside a function. Bugs that depend on
-            set order or `hash()` then go undetected.
+        another_process: whether to replay every log in a fresh process. That process must be able to import the
+            class, so pass False for a class that is defined inside a function. Bugs that depend on directories or on
+            values read at import time then go undetected.
         workers: the number of worker processes, which are forks of this process. Under coverage.py, this process
             runs all seeds.
         keep_going: whether to run all seeds and report the failures, instead of raising the first failure.

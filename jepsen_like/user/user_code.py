@@ -126,7 +126,7 @@ class UserCode:
         """Describe how the state machines violate the user's invariant, or return None if the invariant holds.
 
         Raises:
-            Unsealed: the invariant used a real clock, entropy or a thread.
+            Unsealed: the invariant used entropy or a thread.
         """
         try:
             if (

@@ -6,6 +6,7 @@ The simulator drives `UserWorkload` as a `ClientWorkload` in three phases: `run_
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
 
@@ -23,10 +24,12 @@ from jepsen_like.user.user_code import UserCode
 from raftlog.checks.detectors.tracing import describe
 from raftlog.checks.diagnosis.failure_trace import SeenCall
 from raftlog.checks.replay import encoded_state
+from raftlog.checks.state_access import at_log_time
 from raftlog.core.ids import META_GROUP, GroupId, Micros
 from raftlog.core.topology import shard_name
 from raftlog.machine.call_errors import CallFailed, CallUnknown, MachineFault
 from raftlog.machine.errors import MachineError
+from raftlog.machine.protocols import LogClock
 from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.testing.determinism_guard import Unsealed
@@ -189,8 +192,10 @@ class UserWorkload:
             return
         try:
             for group in self.groups(world):
-                machines = machines_of(world, group.id).values()
-                if machines and (problem := self.code.broken_invariant(*machines)) is not None:
+                if not (machines := [*machines_of(world, group.id).values()]):
+                    continue
+                check = partial(self.code.broken_invariant, *machines)
+                if (problem := at_log_time(machines[0], _latest_clock(world, group.id), check)) is not None:
                     world.fail_run(Violation("invariant", with_shard(group, problem)))
         except Unsealed as error:
             world.fail_run(Violation("sealed", str(error)))
@@ -288,6 +293,14 @@ def _states(world: "World", group: GroupId) -> dict[str, tuple[int, StateMachine
         if (state := _state_of(host, group)) is not None:
             states[host.name] = state
     return states
+
+
+def _latest_clock(world: "World", group: GroupId) -> LogClock:
+    """Return the clock of the replica that has applied the latest entry."""
+    nodes = (host.node for host in world.hosts if host.node is not None and group in host.node._replicas)
+    return max(
+        (node.replica(group).state.applier.log_clock for node in nodes), key=lambda clock: clock.log_time
+    )
 
 
 def _state_of(host: "Host", group: GroupId) -> tuple[int, StateMachine] | None:

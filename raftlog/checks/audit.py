@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from raftlog.checks.debugging import observed
 from raftlog.checks.detectors.global_mutation import OutsideData
-from raftlog.checks.detectors.side_effects import EffectDetector, OutsideEffect
+from raftlog.checks.detectors.host_reads import run_watched
 from raftlog.checks.detectors.timeout import SLOW_ADVICE, TIMEOUT_SECONDS, CommandTimeout, run_limited
 from raftlog.checks.detectors.tracing import (
     describe,
@@ -47,7 +47,7 @@ from raftlog.checks.replay import (
     stepped_factory,
     users_machine,
 )
-from raftlog.checks.state_access import is_unstorable
+from raftlog.checks.state_access import at_log_time, is_unstorable
 from raftlog.core.entry import Entry, EntryKind, decode_commands
 from raftlog.core.ids import Micros
 from raftlog.machine.applying.applier import Applier
@@ -55,6 +55,7 @@ from raftlog.machine.applying.snapshot_check import difference
 from raftlog.machine.method import changes_when_decoded
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.rollback import is_rolled_back
+from raftlog.machine.sandbox.calls import OutsideEffect, in_sandbox
 from raftlog.machine.serialization import has_post_init
 from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import ApplyStopped, Context, StateMachine
@@ -98,7 +99,7 @@ def place_in_log(index: int, ordinal: int) -> str:
 class Audit:
     """Applies one log as a replica would, and checks these properties.
 
-    - No command has side effects or raises an undeclared exception.
+    - No command tries a side effect, reads its host, or raises an undeclared exception.
     - A declared error leaves the state unchanged, and so does any exception that callers are told was rolled back.
     - Results and events match their annotations.
     - A replica restored from a snapshot before any entry has the same state, query results and later behavior as
@@ -179,14 +180,14 @@ class Audit:
         """
         self._log = log
         self.causes = CauseFinder(self._make, log, self._probes, self._outside)
-        # First the checks that need no log: side effects in the constructor, and comparisons by identity.
-        detector = EffectDetector()
-        with suppress(OutsideEffect):
-            detector.run(self._make)
-        if detector.effect:
-            self._report("sealed", f"a new {type(self._make()).__name__}: {detector.effect}")
+        # First the checks that need no log: what the constructor reads or changes, and comparisons by identity.
+        machine = type(self._make())
+        try:
+            in_sandbox(machine, Context(), run_watched, self._make)
+        except OutsideEffect as error:
+            self._report("sealed", f"a new {machine.__name__}: {error}")
             return self.defect
-        if identity_problem := find_identity(type(self._make())):
+        if identity_problem := find_identity(machine):
             self._report("determinism", identity_problem)
             return self.defect
         # One replica applies the whole log. A second is restored from its snapshots, less often as the state grows.
@@ -423,21 +424,17 @@ class Audit:
         self, machine: StateMachine, body: bytes, context: Context, run: Callable[[], Result]
     ) -> Result:
         """Run one command on the original replica, check the command, and record its result and state hash."""
-        if self.defect is not None:  # skip the remaining commands: nothing would block their side effects
+        if self.defect is not None:  # skip the remaining commands of the entry
             return Result(Kind.FAULT, b"")
         command_text = f"{call_text(machine, body)} ({self._place(context.index, context.ordinal)})"
         before = self._hash_before(machine) if self._hashes.every == 1 else None
-        # Run the command with side effects blocked and under a time limit.
-        detector = EffectDetector()
 
         def run_checked() -> Result:
             with observed():
-                return run_limited(lambda: detector.run(run), self._timeout)
+                return run_limited(lambda: run_watched(run), self._timeout)
 
         result, error = outcome_of(run_checked)
-        if detector.effect:
-            self._report("sealed", f"{command_text}: {detector.effect}")
-        elif isinstance(error, OutsideEffect):
+        if isinstance(error, OutsideEffect):
             self._report("sealed", f"{command_text}: {error}")
         elif isinstance(error, CommandTimeout):
             self._report("slow", f"{command_text} {error}: {SLOW_ADVICE}", error)
@@ -474,7 +471,7 @@ class Audit:
             machine, body, result, command_text, lambda: self._location(context, location_of_return)
         )
         with observed():
-            problem = None if self._invariant is None else self._invariant(machine)
+            problem = self._invariant and at_log_time(machine, context, partial(self._invariant, machine))
         if problem:
             self._report("invariant", f"after {command_text}: {problem}", after=this_call)
         self.steps.append(Step(context.index, context.ordinal, body, compact_result(result), state))

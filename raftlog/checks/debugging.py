@@ -115,7 +115,7 @@ class DebugSession:
             return skip_breakpoint
         if self._first_runs.setdefault(place, call.run) is not call.run:
             return skip_breakpoint
-        # Lift the detector of side effects and the time limit. Both belong to this call, and end with it.
+        # Lift the detector of host reads and the time limit. Both belong to this call, and end with it.
         sys.setprofile(None)
         signal.setitimer(signal.ITIMER_PROF, 0)
         if call.debugger is None:
@@ -153,16 +153,8 @@ class _Stream:
         return getattr(self.target, name)
 
 
-STREAM_WRITE: Final = _Stream.write.__code__
-"""The code that runs for each write to a standard stream during a `debug_session`."""
-
-
 class _Current:
     session: DebugSession | None = None
-
-
-def is_stdout_filtered() -> bool:
-    return isinstance(sys.stdout, _Stream)
 
 
 def skip_breakpoint(*args: object, **options: object) -> None:

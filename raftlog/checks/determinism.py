@@ -54,7 +54,7 @@ def check_machine(
     *,
     queries: Sequence[bytes] = (),
     faults: bool = False,
-    hash_seeds: Sequence[int] = (1, 2),
+    hash_seeds: Sequence[int] | None = None,
     invariant: Invariant | None = None,
     times: Sequence[int] = (),
     slow: Duration | None = None,
@@ -63,11 +63,12 @@ def check_machine(
 
     The checks are:
 
-    - No command reads a clock, global randomness or the environment, or uses files, sockets, threads or processes.
-      No command depends on a value that its module read from those at import time.
+    - No command tries to use the network, start a process or thread, or change a file.
+    - No command reads the environment, the locale, or a name or id of its host or process. No command depends on a
+      value that its module read from those, from a clock or from randomness at import time.
     - These replicas produce byte-identical results, events and snapshots: one that applies the whole log, one that
-      is restored from a snapshot before every entry, and one per hash seed in a fresh process with another time
-      zone and thread.
+      is restored from a snapshot before every entry, and those in a fresh process with other directories, addresses
+      and threads.
     - A restored state has the same types and shared references, and returns the same query results.
     - No command leaves a value that a restart would not restore, such as a mistyped or shared one.
     - A command that ends in a declared error or BAD_COMMAND leaves the state unchanged. This finds the writes that
@@ -101,8 +102,11 @@ def check_machine(
         commands: commands from `encode_call`; None generates a few hundred from the annotations.
         queries: queries from `encode_call`. Queries without required arguments always run.
         faults: allow undeclared exceptions.
-        hash_seeds: the hash seeds of the fresh processes; `()` skips those processes.
+        hash_seeds: by default, commands may depend on the order of sets and on `hash()`, because the nodes of
+            `raftlog serve` share a hash seed. For embedded nodes without a shared `PYTHONHASHSEED`, pass `(1, 2)`:
+            a fresh process with each seed must then agree with this process. `()` skips the fresh processes.
         invariant: called after every command with a list of one instance. It raises or returns False to fail.
+            Its clocks give the log's time.
         times: the log time of each command, in microseconds. Commands with equal times share an entry.
         slow: fail if a command takes longer than this, or sorts more items with each call. A number counts seconds.
 
@@ -209,13 +213,12 @@ def check_generated(
     *,
     max_steps: float = inf,
     logs: list[GeneratedLog] | None = None,
-    rotates: bool = False,
 ) -> tuple[Defect, CommandLog] | None:
     """Generate and check one log per seed. Return the first defect with a shrunk log that shows it, or None.
 
     The second log repeats each command many times. Later logs are skipped once the earlier ones have cost
     `max_steps` steps. A short log with many ties and a log with huge integers always follow. The log of each seed
-    is appended to `logs`. With `rotates`, the subprocesses share the replays of those logs; see `Replicas.check`.
+    is appended to `logs`.
 
     Raises:
         CannotGenerate: the arguments of a command cannot be generated.
@@ -230,20 +233,18 @@ def check_generated(
         steps += generated.steps
         if logs is not None:
             logs.append(generated)
-        if failure := _check_log(replicas, generated, n if rotates else None):
+        if failure := _check_log(replicas, generated):
             return failure
     tied_log = generate_log(machine, seeds[0], ties=True)
     return _check_log(replicas, tied_log) or _check_wide_numbers(replicas, seeds[0])
 
 
-def _check_log(
-    replicas: Replicas, generated: GeneratedLog, rotation: int | None = None
-) -> tuple[Defect, CommandLog] | None:
+def _check_log(replicas: Replicas, generated: GeneratedLog) -> tuple[Defect, CommandLog] | None:
     """Check one generated log, and shrink it if it shows a defect."""
     replicas.stopped_early += generated.reached.stopped_early
     if generated.endless:
         return _timeout_defect(generated), generated.log
-    if (defect := replicas.check(generated.log, generated.queries, rotation=rotation)) is None:
+    if (defect := replicas.check(generated.log, generated.queries)) is None:
         return None
     shrunk_log = replicas.shrink(generated.log, defect)
     return replicas.check(shrunk_log, generated.queries) or defect, shrunk_log

@@ -16,8 +16,8 @@ import msgspec
 from raftlog.checks.audit import Defect
 from raftlog.checks.command_log import CommandLog
 from raftlog.checks.detectors.divergence import Place
-from raftlog.checks.detectors.side_effects import EffectDetector, is_user_code
 from raftlog.checks.detectors.timeout import CommandTimeout, StepCounter, TooManySteps
+from raftlog.checks.detectors.tracing import is_user_code
 from raftlog.checks.formatting import call_text
 from raftlog.checks.replay import stepped_factory
 from raftlog.machine.applying.applier import Applier
@@ -141,9 +141,7 @@ class _Replay:
     ) -> Result:
         self._command = context.index, context.ordinal, body
         try:
-            return StepCounter(self._on_call).run(
-                lambda: EffectDetector().run(run), _MAX_STEPS, _CALL_SECONDS
-            )
+            return StepCounter(self._on_call).run(run, _MAX_STEPS, _CALL_SECONDS)
         except CommandTimeout as error:
             if not isinstance(error, TooManySteps):
                 self._stop_reason = f"{machine.method_of(body)} {error}"

@@ -13,7 +13,7 @@ from raftlog.machine.state_kinds import access_to, traits_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
 
-GENERAL_ADVICE = "look for sets, hash(), id(), clocks, time zones, random and state outside the instance"
+GENERAL_ADVICE = "look for id(), sets of objects that are hashed by identity, and state outside the instance"
 """The advice for a nondeterministic command when no cause was found."""
 OUTSIDE_ADVICE = (
     "data outside the instance is not in snapshots, and all instances in a process share it: keep it in an"

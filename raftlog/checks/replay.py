@@ -8,6 +8,7 @@ each command; all checks build on that hook. `apply_in_steps` records the steps 
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import nullcontext
+from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
@@ -29,6 +30,7 @@ from raftlog.machine.protocols import (
     RepairsTimers,
 )
 from raftlog.machine.result import Kind, Result
+from raftlog.machine.sandbox.scope import active, run_outside
 from raftlog.machine.serialization import encode_result
 from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import Context, StateMachine
@@ -81,6 +83,8 @@ class StepTrace(msgspec.Struct, frozen=True, array_like=True):
     """The chunks of the state after the step that was selected with `wanted`."""
     lines: list[RecordedLine] = []
     """The lines that the selected step executed."""
+    snapshot: bytes = b""
+    """The snapshot that was requested with `snapshot_at`."""
 
 
 class MachineWrapper(StateMachine):
@@ -152,12 +156,11 @@ class SteppedMachine(MachineWrapper):
     def apply(self, command: bytes, context: Context) -> Result:
         if command in self._probes:
             return PROBE_RESULT
-        return self._around(
-            self.inner,
-            command,
-            context,
-            lambda: run_with_final_check(self.inner, self.inner.apply, command, context),
-        )
+        run = partial(run_with_final_check, self.inner, self.inner.apply, command, context)
+        if (scope := active.scope) is not None:
+            run = partial(scope.run, run)
+        # The hook may call the user's code too, which must not shift the random values of the command.
+        return run_outside(self._around, self.inner, command, context, run)
 
 
 def stepped_factory(
@@ -256,6 +259,7 @@ def apply_in_steps(
     *,
     wanted: int = -1,
     begins_with: bytes = b"",
+    snapshot_at: int = -1,
     probes: Collection[bytes] = (),
 ) -> StepTrace:
     """Apply a log, and record the result, state hash and processor time of each command.
@@ -265,6 +269,7 @@ def apply_in_steps(
     Args:
         wanted: the number of a step whose executed lines and resulting state to record. Disables state hashes.
         begins_with: a snapshot to restore first; only the entries after it are applied.
+        snapshot_at: the index after which to take a snapshot.
         probes: commands that are not passed to the state machine.
     """
     steps: list[Step] = []
@@ -289,10 +294,13 @@ def apply_in_steps(
     applier = applier_for(log, stepped_factory(make, around, probes))
     if begins_with:
         applier.restore([begins_with])
+    snapshot = b""
     for entry in log[applier.applied.index :]:
         applier.apply(entry)
         digests.append(applier.digest)
-    return StepTrace(steps, digests, state, lines)
+        if entry.index == snapshot_at:
+            snapshot = b"".join(applier.write(applier.capture()))
+    return StepTrace(steps, digests, state, lines, snapshot)
 
 
 def _slowdown() -> float:

@@ -15,19 +15,20 @@ from raftlog.checks.call_source import call_source
 from raftlog.checks.command_log import CommandLog, TimedLog, entry_of
 from raftlog.checks.debugging import observed, observed_run
 from raftlog.checks.detectors.global_mutation import OutsideData
-from raftlog.checks.detectors.side_effects import EffectDetector
+from raftlog.checks.detectors.host_reads import run_watched
 from raftlog.checks.detectors.timeout import TIMEOUT_SECONDS, CommandTimeout, run_limited
 from raftlog.checks.detectors.tracing import describe
-from raftlog.checks.diagnosis.failure_trace import TracedStatement, last_calls, trace_statements
+from raftlog.checks.diagnosis.failure_trace import last_calls, trace_statements
 from raftlog.checks.float_rounding import find_rounding
 from raftlog.checks.replay import PROBE_RESULT, apply_with_hook, outcome_of
 from raftlog.checks.reproduction import FindDefect, as_source, differs_between, shrink
-from raftlog.checks.state_access import read_states
+from raftlog.checks.state_access import at_log_time, read_states
 from raftlog.checks.subprocess_replay import CannotImport, ReplayProcess
 from raftlog.checks.unordered_sql import find_unordered_select
 from raftlog.core.entry import Entry
 from raftlog.core.ids import Micros
 from raftlog.machine.result import Result
+from raftlog.machine.sandbox.calls import OutsideEffect, in_sandbox
 from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import ApplyStopped, Context, StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
@@ -58,7 +59,7 @@ class Replicas:
         self,
         machine: type[StateMachine],
         queries: Sequence[bytes],
-        hash_seeds: Sequence[int],
+        hash_seeds: Sequence[int] | None,
         *,
         faults: bool = False,
         invariant: Invariant | None = None,
@@ -100,7 +101,7 @@ class Replicas:
     def __enter__(self) -> Self:
         """Start the subprocesses, which import the state machine while the audit runs in this process."""
         try:
-            for seed in self._hash_seeds:
+            for seed in [None] if self._hash_seeds is None else self._hash_seeds:
                 process = ReplayProcess(self.machine, hash_seed=seed, left_out_by="hash_seeds=()")
                 self._stack.callback(process.start().close)
                 self._processes.append(process)
@@ -113,14 +114,10 @@ class Replicas:
     ) -> None:
         self._stack.__exit__(kind, error, trace)
 
-    def check(
-        self, log: CommandLog, queries: Sequence[bytes] = (), *, rotation: int | None = None
-    ) -> Defect | None:
+    def check(self, log: CommandLog, queries: Sequence[bytes] = ()) -> Defect | None:
         """Audit a log, then replay it in each subprocess. Return the first defect, or None.
 
         Each subprocess replays from the start and from a snapshot. `queries` run in addition to `self.queries`.
-        A caller with many similar logs may number them with `rotation`. Then one subprocess after another replays
-        from the start, and the others only from the snapshot.
 
         Raises:
             CannotImport: a subprocess cannot import the state machine.
@@ -131,10 +128,8 @@ class Replicas:
             defect, audit, timed = self._run(log)
         self.output = "" if run is None else run.output
         self.slowest = max(self.slowest, audit.slowest)
-        for number, process in enumerate(self._ready_processes() if defect is None else ()):
-            is_due = rotation is None or rotation % len(self._processes) == number
-            defect = self._compare(process, timed, audit, whole=is_due, tail=rotation is None or not is_due)
-            if defect is not None:
+        for process in self._ready_processes() if defect is None else ():
+            if (defect := self._compare(process, timed, audit)) is not None:
                 compare_subprocesses = differs_between(self._processes, self.machine.version)
                 self._reproduce = (
                     compare_subprocesses if compare_subprocesses(log) else partial(self._audit, other=process)
@@ -191,6 +186,8 @@ class Replicas:
         )
         if defect.kind == "slow" and self._slow is not None and not isinstance(defect.cause, CommandTimeout):
             options += f", slow={self._slow / 1e6:g}"
+        if defect.kind == "determinism" and self._hash_seeds:
+            options += f", hash_seeds={tuple(self._hash_seeds)}"
         if defect.kind in ("query", "restore") and self._more_queries:
             calls = ", ".join(call_source(self.machine, query) for query in self._more_queries)
             options += f", queries=[{calls}]"
@@ -200,15 +197,12 @@ class Replicas:
         defect, audit, timed = self._run(log)
         return defect if defect or other is None else self._compare(other, timed, audit)
 
-    def _compare(
-        self, process: ReplayProcess, log: TimedLog, audit: Audit, *, whole: bool = True, tail: bool = True
-    ) -> Defect | None:
-        """Compare an audit with replays of the `whole` log, and of its `tail` from a snapshot."""
+    def _compare(self, process: ReplayProcess, log: TimedLog, audit: Audit) -> Defect | None:
+        """Compare an audit with replays of the whole log, and of its second half from a snapshot."""
         process.place, entries = log.place, log.entries
-        defect = process.compare(entries, audit, slow=self._slow) if whole else None
-        if defect is None and tail:
-            defect = process.compare(entries, audit, begins_with=audit.midpoint_snapshot)
-        return defect
+        return process.compare(entries, audit, slow=self._slow) or process.compare(
+            entries, audit, begins_with=audit.midpoint_snapshot
+        )
 
     def _audit_alone(self, log: CommandLog) -> Defect | None:
         timed = TimedLog(log, self.machine.version)
@@ -306,33 +300,32 @@ class _SessionEnder:
     ) -> Result:
         """Run a command, or end a session if the command is a marker."""
         if body in _END_MARKERS:
-            if self.defect is None and not self._has_faulted and not self._invariant(machine):
+            if self.defect is None and not self._has_faulted and not self._broken_invariant(machine, context):
                 self.defect = self._end(machine, context, *_END_MARKERS[body])
             return PROBE_RESULT
         context.session = _CALLER_SESSION
-        result, error = outcome_of(lambda: run_limited(lambda: EffectDetector().run(run)))
+        result, error = outcome_of(lambda: run_limited(run))
         self._has_faulted |= error is not None and not traits_of(type(machine)).undoes_faults
         return result
 
+    def _broken_invariant(self, machine: StateMachine, context: Context) -> str | None:
+        return at_log_time(machine, context, partial(self._invariant, machine))
+
     def _end(self, machine: StateMachine, context: Context, session: int, client_text: str) -> Defect | None:
-        call_text, detector = f"{machine.name}.session_ended, for {client_text}", EffectDetector()
-        statements: list[TracedStatement] = []
+        call_text = f"{machine.name}.session_ended, for {client_text}"
+        end = partial(run_watched, partial(machine.session_ended, session, context))
         try:
             with observed():
                 statements = trace_statements(
-                    machine,
-                    lambda: run_limited(
-                        lambda: detector.run(lambda: machine.session_ended(session, context))
-                    ),
+                    machine, lambda: run_limited(lambda: in_sandbox(type(machine), context, end))
                 )
+        except OutsideEffect as error:
+            return Defect("sealed", f"{call_text}: {error}")
         except Exception as error:  # noqa: BLE001 - a node only logs it, and the rest is never released
-            if not detector.effect:
-                self._has_faulted = True
-                problem = f"{call_text}, raised {describe(error)}: it is called for every session that ends"
-                return None if self._allow_faults else Defect("fault", problem, error)
-        if detector.effect:
-            return Defect("sealed", f"{call_text}: {detector.effect}")
-        if broken := self._invariant(machine):
+            self._has_faulted = True
+            problem = f"{call_text}, raised {describe(error)}: it is called for every session that ends"
+            return None if self._allow_faults else Defect("fault", problem, error)
+        if broken := self._broken_invariant(machine, context):
             return Defect(
                 "invariant", "\n      ".join([f"after {call_text}: {broken}", *map(str, statements)])
             )

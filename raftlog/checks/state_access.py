@@ -6,8 +6,10 @@ from traceback import walk_tb
 from types import FrameType
 from typing import Final, TypeVar
 
+from raftlog.machine.protocols import LogClock
+from raftlog.machine.sandbox.calls import sandbox_of
 from raftlog.machine.state_kinds import access_to
-from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.state_machine import Context, StateMachine
 
 T = TypeVar("T")
 
@@ -28,6 +30,13 @@ def read_states(machines: Sequence[StateMachine], read: Callable[[], T]) -> T:
     for machine in machines:
         read = partial(access_to(machine).read, read)
     return read()
+
+
+def at_log_time(machine: StateMachine, clock: Context | LogClock, work: Callable[[], T]) -> T:
+    """Call an invariant with the clocks of a query, so that it can compare them with the times in the state."""
+    if (sandbox := sandbox_of(type(machine))) is None:
+        return work()
+    return sandbox.run_queries(lambda: (clock.log_time, clock.monotonic), work)
 
 
 def is_unstorable(error: BaseException | None) -> bool:

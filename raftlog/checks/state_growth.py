@@ -17,8 +17,8 @@ import msgspec
 
 from raftlog.checks.command_log import START, entry_of
 from raftlog.checks.detectors.divergence import Place
-from raftlog.checks.detectors.side_effects import is_user_code
 from raftlog.checks.detectors.timeout import CommandTimeout, StepCounter, run_limited
+from raftlog.checks.detectors.tracing import is_user_code
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.serialization import split_call

@@ -1,7 +1,11 @@
-"""`ReplayProcess`: replays logs in a subprocess with another hash seed and environment, and compares the results.
+"""`ReplayProcess`: replays logs in a subprocess with another environment, and compares the results.
 
 `check_machine` and `simulate` use it after an `Audit` in their own process. The subprocess runs `main`, which
 imports the state machine once and serves each `ReplayRequest` in a fork.
+
+The nodes of a cluster share a hash seed, but no subprocess can get the random seed of this process. So by default, a
+difference from this process proves nothing. A *twin* then replaces this process in the comparison: a second subprocess
+with the hash seed of the first, and with the environment of this process.
 """
 
 import gc
@@ -28,7 +32,6 @@ from raftlog.checks.detectors.import_time_reads import (
     alter,
     import_libraries,
 )
-from raftlog.checks.detectors.side_effects import CLOCK_ADVICE, RANDOM_ADVICE
 from raftlog.checks.detectors.timeout import location_of_work
 from raftlog.checks.diagnosis.line_coverage import called_names, observe_command
 from raftlog.checks.formatting import GENERAL_ADVICE, call_text, result_text, state_difference
@@ -50,9 +53,12 @@ from raftlog.util.worker import (
 )
 
 HASH_SEED = 4_711
+"""The hash seed of a subprocess and of its twin."""
 
-_CLOCK_OR_RANDOM_ADVICE = (CLOCK_ADVICE, RANDOM_ADVICE)
-_WHERE = "in another process with another hash seed"
+_HASH_SEED_ADVICE = (
+    "the order of a set and the hash of a string depend on that seed: use sorted(...), or give all nodes the same "
+    "secret PYTHONHASHSEED"
+)
 
 
 class CannotImport(ValueError):
@@ -69,6 +75,7 @@ class ReplayRequest(msgspec.Struct, frozen=True):
     log: list[Entry]
     wanted: int
     begins_with: bytes
+    snapshot_at: int
     probes: list[bytes]
     surroundings: list[str]
     zone: str
@@ -97,29 +104,32 @@ class ReplayProcess:
         self,
         machine: Callable[[], StateMachine],
         *,
-        hash_seed: int = HASH_SEED,
+        hash_seed: int | None = None,
         probes: Collection[bytes] = (),
         place: Callable[[int, int], str] = place_in_log,
         left_out_by: str = "another_process=False",
     ) -> None:
         """Prepare the subprocess without starting it.
 
-        `probes` and `place` are as in `Audit`. `left_out_by` is the option that disables this check, for error
-        messages.
+        With a `hash_seed`, a dependence on the hash seed counts as a defect. `probes` and `place` are as in `Audit`.
+        `left_out_by` is the option that disables this check, for error messages.
 
         Raises:
             CannotImport: the state machine was defined in a function or at an interactive prompt.
         """
         self._make = machine
-        self._hash_seed = hash_seed + (os.environ.get("PYTHONHASHSEED") == str(hash_seed))
+        self._hash_seed = hash_seed
+        self._zone: str | None = other_zone([])
+        self._twin: ReplayProcess | None = None
+        """Started at the first difference from this process, unless there is a `hash_seed`."""
         self._probes = list(probes)
         self.place = place
         try:
             self._machine = describe_machine(machine)
         except NotImportable as reason:
             raise CannotImport(
-                "no other process can import the state machine and show whether it depends on the hash "
-                f"seed: {reason}; define it at the top of a file, or leave that check out with {left_out_by}"
+                "no other process can import the state machine and show whether it depends on its "
+                f"process: {reason}; define it at the top of a file, or leave that check out with {left_out_by}"
             ) from None
         self._worker: Worker | None = None
 
@@ -128,7 +138,9 @@ class ReplayProcess:
         # No garbage is collected: every fork would do that at the same command, and call that command slow.
         program = f"import gc; gc.disable(); from {ReplayRequest.__module__} import main; main()"
         command = (sys.executable, "-c", program)
-        self._worker = Worker(command, hash_seed=self._hash_seed, time_zone=other_zone([])).__enter__()
+        seed = HASH_SEED if self._hash_seed is None else self._hash_seed
+        seed += os.environ.get("PYTHONHASHSEED") == str(self._hash_seed)
+        self._worker = Worker(command, hash_seed=seed, time_zone=self._zone).__enter__()
         self._worker.send(self._machine)
         return self
 
@@ -148,7 +160,8 @@ class ReplayProcess:
         return self
 
     def close(self) -> None:
-        """Kill the subprocess."""
+        """Kill the subprocess and its twin."""
+        self._close_twin()
         if self._worker is not None:
             self._worker.kill()
             self._worker.__exit__(None, None, None)
@@ -156,7 +169,20 @@ class ReplayProcess:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self._close_twin()
         self._running_worker.__exit__(kind, error, trace)
+
+    def _started_twin(self) -> "ReplayProcess":
+        if self._twin is None:
+            twin = ReplayProcess(self._make, probes=self._probes)
+            twin._zone = None
+            self._twin = twin.__enter__()
+        return self._twin
+
+    def _close_twin(self) -> None:
+        if self._twin is not None:
+            self._twin.close()
+            self._twin = None
 
     @property
     def _running_worker(self) -> Worker:
@@ -169,6 +195,7 @@ class ReplayProcess:
         *,
         wanted: int = -1,
         begins_with: bytes = b"",
+        snapshot_at: int = -1,
         surroundings: Collection[str] = tuple(VARIATIONS),
     ) -> StepTrace:
         """Run `apply_in_steps` in the subprocess, with the parts of the environment named in `surroundings` changed.
@@ -176,7 +203,7 @@ class ReplayProcess:
         Raises:
             ReplayFailed: the state machine could not apply the log.
         """
-        return self._replay(log, wanted, begins_with, surroundings)[0]
+        return self._replay(log, wanted, begins_with, surroundings, snapshot_at=snapshot_at)[0]
 
     def _replay(
         self,
@@ -185,9 +212,17 @@ class ReplayProcess:
         begins_with: bytes,
         surroundings: Collection[str],
         altered: tuple[ImportedValue, int] | None = None,
+        snapshot_at: int = -1,
     ) -> tuple[StepTrace, str]:
         request = ReplayRequest(
-            list(log), wanted, begins_with, self._probes, list(surroundings), other_zone(log), altered
+            list(log),
+            wanted,
+            begins_with,
+            snapshot_at,
+            self._probes,
+            list(surroundings),
+            other_zone(log),
+            altered,
         )
         self._running_worker.send(request)
         reply = self._reply()
@@ -211,22 +246,25 @@ class ReplayProcess:
         """
         try:
             trace = self.replay(log, begins_with=begins_with)
+            mismatch = _first_mismatch(StepTrace(audit.steps, audit.digests), trace)
+            if mismatch is not None and self._hash_seed is None:
+                # A snapshot of this process may already hold the order of a set, so the twin takes its own.
+                half = len(log) - len(trace.digests)
+                expected = self._started_twin().replay(log, snapshot_at=half, surroundings=())
+                if begins_with := expected.snapshot:
+                    trace = self.replay(log, begins_with=begins_with)
+                mismatch = _first_mismatch(expected, trace)
         except ReplayFailed as failed:
             return Defect("determinism", f"in a fresh process {failed}")
-        # A replay from a snapshot covers only the tail of the audit.
-        local_steps = audit.steps[len(audit.steps) - len(trace.steps) :]
-        first_index = len(audit.digests) - len(trace.digests) + 1
-        pairs = enumerate(zip(audit.digests[first_index - 1 :], trace.digests, strict=True), first_index)
-        differing_index = next((index for index, pair in pairs if pair[0] != pair[1]), sys.maxsize)
-        for step_number, (local_step, remote_step) in enumerate(zip(local_steps, trace.steps, strict=True)):
-            if local_step.index > differing_index:
-                break
-            if local_step.differs_from(remote_step):
+        match mismatch:
+            case (step_number, local_step, remote_step):
                 return self._difference(log, audit, step_number, local_step, remote_step, begins_with)
-        # Results and states match up to the first differing digest, so events or timers must differ.
-        if differing_index <= len(log):
-            effects = "timers or events" if differing_index in audit.changed_timers else "events"
-            return Defect("determinism", f"{effects} differ {_WHERE}: {audit.causes.find(differing_index)}")
+            case int(index):
+                effects = "timers or events" if index in audit.changed_timers else "events"
+                where, advice = self._general_cause
+                return Defect(
+                    "determinism", f"{effects} differ {where}: {audit.causes.find(index, advice=advice)}"
+                )
         if not begins_with and (defect := self._check_import_time_values(log, trace)):
             return defect
         return None if slow is None else self._slowest(log, trace.steps, slow)
@@ -284,8 +322,10 @@ class ReplayProcess:
         """Build the defect for a command that differs in the subprocess, with its likely cause and line."""
         machine = self._make()
         where, advice = self._cause(log, step_number, local_step, begins_with)
-        local_trace = apply_in_steps(
-            self._make, log, wanted=step_number, begins_with=begins_with, probes=self._probes
+        local_trace = (
+            apply_in_steps(self._make, log, wanted=step_number, begins_with=begins_with, probes=self._probes)
+            if self._twin is None
+            else self._twin.replay(log, wanted=step_number, begins_with=begins_with, surroundings=())
         )
         remote_trace = self.replay(log, wanted=step_number, begins_with=begins_with)
         if local_step.result != remote_step.result:
@@ -323,7 +363,13 @@ class ReplayProcess:
             for name, (where, advice) in VARIATIONS.items():
                 if differs(name):
                     return f"in another process {where}", advice
-        return _WHERE, GENERAL_ADVICE
+        return self._general_cause
+
+    @property
+    def _general_cause(self) -> tuple[str, str]:
+        if self._hash_seed is None:
+            return "in another process", GENERAL_ADVICE
+        return "in another process with another hash seed", _HASH_SEED_ADVICE
 
     def _slowest(self, log: Sequence[Entry], steps: Sequence[Step], slow: Micros) -> Defect | None:
         """Return a defect for the slowest command above `slow`, by each command's best time in up to three replays."""
@@ -347,16 +393,33 @@ class ReplayProcess:
         return f"{call_text(self._make(), step.body)} ({self.place(step.index, step.ordinal)})"
 
 
+def _first_mismatch(whole: StepTrace, trace: StepTrace) -> tuple[int, Step, Step] | int | None:
+    """Compare the trace of a whole log with a trace of that log or of its tail.
+
+    Return the number of the first step of `trace` that differs, with both steps. If an entry differs before that in
+    its events or timers alone, return the entry's index.
+    """
+    skipped = len(whole.digests) - len(trace.digests)
+    digests = enumerate(zip(whole.digests[skipped:], trace.digests, strict=True), skipped + 1)
+    differing_index = next((index for index, (one, other) in digests if one != other), None)
+    # After a difference, the replicas may fire different numbers of timers.
+    steps = zip((step for step in whole.steps if step.index > skipped), trace.steps, strict=False)
+    for number, (expected, step) in enumerate(steps):
+        if differing_index is not None and expected.index > differing_index:
+            break
+        if expected.differs_from(step):
+            return number, expected, step
+    return differing_index
+
+
 def _default_of_command(machine: type[StateMachine], imported: Sequence[ImportedValue]) -> Defect | None:
     """Return a defect for a default argument that is a time or random number, and so is fixed at import time."""
     methods = machine_methods(machine) if issubclass(machine, Machine) else {}
     for value in imported:
-        if (
-            value.owner in (method.call.where for method in methods.values())
-            and value.advice in _CLOCK_OR_RANDOM_ADVICE
-        ):
+        if value.owner in (method.call.where for method in methods.values()) and value.is_volatile:
             text = f"the default of {value.name} in {value.owner} is made once, when the module is imported"
-            return Defect("sealed", f"{text} ({value.place}, uses {value.source}): {value.advice}")
+            advice = "make the default None, and compute the value in the command"
+            return Defect("sealed", f"{text} ({value.place}, uses {value.source}): {advice}")
     return None
 
 
@@ -369,9 +432,9 @@ def main() -> None:
     if machine is None:
         return
     import_libraries(machine.file)
+    watch = ImportWatch()
     try:
-        with ImportWatch() as watch:
-            make = load_machine_factory(machine)
+        make = watch.watch(partial(load_machine_factory, machine))
     except Exception as error:  # noqa: BLE001 - whatever an import raises is for the caller to show
         caller.send(ReplayReply(problem=describe_error(error)))
         return
@@ -400,6 +463,7 @@ def _serve_request(caller: ParentProcess, make: Callable[[], StateMachine], requ
                 request.log,
                 wanted=request.wanted,
                 begins_with=request.begins_with,
+                snapshot_at=request.snapshot_at,
                 probes=request.probes,
             )
             reply = ReplayReply(

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple, get_args
 
 import msgspec
 
-from raftlog.checks.detectors.side_effects import is_user_code
+from raftlog.checks.detectors.tracing import is_user_code
 from raftlog.checks.formatting import call_text, short_repr
 from raftlog.checks.replay import outcome_of, stepped_factory, users_machine
 from raftlog.core.entry import Entry

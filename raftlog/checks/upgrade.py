@@ -34,6 +34,7 @@ from raftlog.machine.applying.migration_check import describe_unmentioned
 from raftlog.machine.code.stored_names import stored_names
 from raftlog.machine.dividing.workspace import Workspace
 from raftlog.machine.naming import stored_topology
+from raftlog.machine.sandbox.calls import OutsideEffect, in_sandbox
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotRefused, StreamReader, write_stream
 from raftlog.machine.serialization import split_call
@@ -89,6 +90,7 @@ def check_upgrade(
     - All results, declared errors, faults, events, states and query results are the same.
     - The new class takes over a snapshot of the old class as in a deployment, and behaves the same from there.
     - A migration to a higher `version` succeeds.
+    - The sandbox rejects no command of the new class, whatever it does with the old class.
     - Every call keeps its shard key, whatever its `revision`. This is skipped if `backup` shows that the state
       machine has no shards. Generated commands have arbitrary keys, so a change that is harmless only for your
       keys, such as `str` to `int`, needs `commands` or `backup`.
@@ -170,6 +172,7 @@ def check_upgrade(
                 if commands is not None:
                     history.commands += _recorded(old, commands)
                 try:
+                    _check_effects(old, new, history)
                     _check(old, new, history)
                 except CheckFailed as failed:
                     if not GroupName.parse(name).is_whole:
@@ -177,11 +180,14 @@ def check_upgrade(
                     raise
     elif commands is not None:
         samples = KeySamples()
-        _check(old, new, _History(_recorded(old, commands)))
+        _check_effects(old, new, history := _History(_recorded(old, commands)))
+        _check(old, new, history)
     else:
         samples = KeySamples()
         for seed in range(_RUNS):
             generated = _generate_commands(old, seed)
+            _check_effects(old, new, _History(generated))
+            generated = without_failing(_replayer(old, old, None), generated)
             samples.commands |= {command.body: set() for command in generated}
             _check_generated(old, new, generated)
     if samples.shards and (rules := shard_rules(old)):
@@ -244,7 +250,7 @@ def _source(old: type[Machine], new: type[StateMachine], log: CommandLog) -> str
 
 
 def _generate_commands(old: type[StateMachine], seed: int) -> list[RecordedCommand]:
-    """Generate commands that the old class runs without a fault. The new class is free to fix the faults."""
+    """Generate commands for the old class. Some may end in a fault, which the new class is free to fix."""
     if not issubclass(old, Machine):
         raise TypeError(f"{old.__name__} takes bytes: give the commands yourself")
     calls, machine, bodies = CallGenerator(old, Random(seed)), old(), []
@@ -252,9 +258,8 @@ def _generate_commands(old: type[StateMachine], seed: int) -> list[RecordedComma
         bodies.append(calls.generate())
         context = Context(index=position + 1, log_time=_FIRST_TIME + position * 1000, version=old.version)
         with suppress(Exception):
-            calls.add_result(bodies[-1], machine.apply(bodies[-1], context))
-    commands = _recorded(old, [*bodies, *_as_recorded_earlier(schema_of(old), bodies)])
-    return without_failing(_replayer(old, old, None), commands)
+            calls.add_result(bodies[-1], in_sandbox(old, context, machine.apply, bodies[-1], context))
+    return _recorded(old, [*bodies, *_as_recorded_earlier(schema_of(old), bodies)])
 
 
 def _as_recorded_earlier(known: Schema, commands: Sequence[bytes]) -> list[bytes]:
@@ -285,6 +290,14 @@ def _recorded(machine: type[StateMachine], commands: Sequence[bytes]) -> list[Re
         RecordedCommand(0, position, _FIRST_TIME + position * 1000, machine.version, body)
         for position, body in enumerate(commands)
     ]
+
+
+def _check_effects(old: type[StateMachine], new: type[StateMachine], history: _History) -> None:
+    """Fail if the sandbox rejects a command of the new class. A comparison ignores what fails with both classes."""
+    request = ReplayRequest(history.commands, [], from_snapshot=history.snapshot is not None)
+    for answer in _replayer(new, old, history).replay(request).answers:
+        if answer.fault.startswith(f"{OutsideEffect.__name__}: "):
+            raise CheckFailed(answer.fault.partition(": ")[2])
 
 
 def _check(old: type[StateMachine], new: type[StateMachine], history: _History) -> None:

@@ -238,9 +238,6 @@ FORMER_PATHS = {
     "raftlog.checks.detectors.import_time_reads": """
         raftlog.machine.checking.altered raftlog.machine.checking.imported
     """,
-    "raftlog.checks.detectors.side_effects": """
-        raftlog.machine.checking.command_line raftlog.machine.checking.effects raftlog.machine.checking.locales
-    """,
     "raftlog.checks.detectors.timeout": "raftlog.machine.checking.endless",
     "raftlog.checks.detectors.tracing": """
         raftlog.machine.checking.exceptions raftlog.machine.checking.tracing
@@ -822,10 +819,6 @@ FORMER_NAMES = {
     "raftlog.checks.detectors.divergence": "first_unlike=first_divergence",
     "raftlog.checks.detectors.environment": "SURROUNDINGS=VARIATIONS",
     "raftlog.checks.detectors.import_time_reads": "READ_APART=IMPORT_TIME_ADVICE",
-    "raftlog.checks.detectors.side_effects": """
-        CHANCE_ADVICE=RANDOM_ADVICE EXCUSED=EXEMPT_PACKAGES is_users=is_user_code
-        takes_locale_of_node=file_uses_node_locale
-    """,
     "raftlog.checks.detectors.timeout": """
         Endless=CommandTimeout HOLDS_UP=SLOW_ADVICE LONGEST=TIMEOUT_SECONDS
     """,

@@ -14,8 +14,7 @@ from typing import Any, Final
 import msgspec
 import xxhash
 
-from raftlog.checks.detectors.side_effects import is_user_code
-from raftlog.checks.detectors.tracing import traced
+from raftlog.checks.detectors.tracing import is_user_code, traced
 from raftlog.checks.state_access import is_in_codec
 from raftlog.machine.state_kinds import access_to
 from raftlog.machine.state_machine import StateMachine

@@ -22,7 +22,7 @@ _NO_FILES: Final = "every node has its own files and paths: pass their contents 
 VARIATIONS: Final = {
     "zone": (
         "with another time zone",
-        "convert times with a zone of their own, as in datetime.fromtimestamp(seconds, UTC)",
+        "the sandbox gives UTC only to Python's functions in a command, so name the zone in other conversions",
     ),
     "thread": (
         "in another thread",

@@ -7,7 +7,7 @@ import sys
 from logging import Logger
 from types import FunctionType, MemberDescriptorType, ModuleType
 
-from raftlog.checks.detectors.side_effects import LIBRARIES
+from raftlog.checks.detectors.tracing import LIBRARIES
 from raftlog.machine.inheritance import as_written
 from raftlog.machine.method import Method
 from raftlog.machine.state_machine import StateMachine

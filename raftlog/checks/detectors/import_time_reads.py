@@ -1,5 +1,7 @@
 """Finds values that a state machine's module reads from outside at import time, which may differ between nodes.
 
+An import runs outside the sandbox, so clocks and random values count here, as do the reads of `host_reads`.
+
 The subprocess of `ReplayProcess` imports the module under an `ImportWatch`. It then replays the log in forks in
 which `alter` has replaced one value each, to find the values that commands depend on.
 """
@@ -12,28 +14,25 @@ import linecache
 import os
 import sys
 from argparse import Namespace
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from decimal import Decimal
 from enum import Enum
 from pathlib import PurePath
-from types import FrameType, FunctionType, SimpleNamespace, TracebackType
-from typing import Any, Final, Self
+from types import FrameType, FunctionType, SimpleNamespace
+from typing import Any, Final, TypeVar
 
 import msgspec
 
-from raftlog.checks.detectors.side_effects import (
-    READS_ARGUMENTS,
-    WatchedArguments,
-    effect_of,
-    is_exempt_code,
-    is_user_code,
-    package_of,
-    restore_profiler,
-)
+from raftlog.checks.detectors.host_reads import watching_host_reads
+from raftlog.checks.detectors.tracing import is_user_code
 from raftlog.machine.inheritance import as_written
+from raftlog.machine.sandbox.installation import install
+from raftlog.machine.sandbox.scope import Outside, Scope, Source, SourceKind, is_bystander
 from raftlog.machine.saving.attributes import StoredAttribute
 from raftlog.util.annotations import signature_of
+
+T = TypeVar("T")
 
 IMPORT_TIME_ADVICE = "every node reads its own; write the value in the class, or let a command set it"
 
@@ -64,8 +63,8 @@ class ImportedValue(msgspec.Struct, frozen=True, array_like=True):
     """The API that read the data, such as `os.environ`."""
     place: str
     """The location of the read, such as `shop.py, line 7`."""
-    advice: str = ""
-    """Advice on what a command should use instead."""
+    is_volatile: bool = False
+    """Whether the value is a time or is random, and so differs in each import."""
 
     @property
     def name(self) -> str:
@@ -83,57 +82,71 @@ class ImportedValue(msgspec.Struct, frozen=True, array_like=True):
         return f"{self.path}, which is read when the module is imported ({self.place}, uses {self.source})"
 
 
-class ImportWatch:
-    """A context manager that records which statements of the user's modules read outside data during import."""
+class ImportWatch(Scope, Outside):
+    """Records which statements of the user's modules read outside data during an import."""
+
+    _call: tuple[Source, FrameType]
+    """The redirected function that is being called, and its caller."""
 
     def __init__(self) -> None:
-        self._reads: dict[tuple[str, str, int], tuple[str, str]] = {}
-        """The API used and the advice for it, by file, class ("" for module level) and line."""
+        self._reads: dict[tuple[str, str, int], tuple[str, bool]] = {}
+        """The API used and whether its values are volatile, by file, class ("" for module level) and line."""
         self._modules: dict[str, str] = {}
 
-    def __enter__(self) -> Self:
-        self._previous_hook = sys.getprofile()
-        self._arguments, sys.argv = sys.argv, WatchedArguments(sys.argv)
-        sys.setprofile(self._on_profile_event)
+    def watch(self, load: Callable[[], T]) -> T:
+        """Call a function that imports the user's modules."""
+        install()
+        with watching_host_reads(lambda read: self._record(read.name, read.caller, is_volatile=False)):
+            return self.run(load)
+
+    def outside_for(self, source: Source, frame: FrameType) -> Outside | None:
+        # A conversion must use the zone of this process, so that a replay shows the difference.
+        if source.kind is SourceKind.EFFECT or source.name.endswith(("timestamp", "astimezone", "mktime")):
+            return None
+        self._call = source, frame
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        restore_profiler(self._previous_hook)
-        sys.argv = self._arguments
+    def wall_ns(self) -> None:
+        source, frame = self._call
+        self._record(f"{source}()", frame, is_volatile=True)
 
-    def _on_profile_event(self, frame: FrameType, event: str, arg: Any) -> None:
-        if (effect := effect_of(frame, event, arg)) is None:
-            return
-        outer = frame.f_back if frame.f_code in READS_ARGUMENTS else frame
-        while outer is not None:
-            if is_exempt_code(outer) or package_of(outer) == "raftlog":
+    def monotonic_ns(self) -> None:
+        self.wall_ns()
+
+    def random_bytes(self, size: int) -> None:
+        self.wall_ns()
+
+    def generator(self, *, is_seeded: bool = False) -> None:
+        self.wall_ns()
+
+    def _record(self, source: str, frame: FrameType | None, *, is_volatile: bool) -> None:
+        while frame is not None and not is_bystander(frame):
+            class_name = "" if frame.f_code.co_name == "<module>" else frame.f_locals.get("__qualname__")
+            if is_user_code(frame) and class_name is not None:
+                file = frame.f_code.co_filename
+                self._modules[file] = frame.f_globals["__name__"]
+                self._reads.setdefault((file, class_name, frame.f_lineno), (source, is_volatile))
                 return
-            class_name = "" if outer.f_code.co_name == "<module>" else outer.f_locals.get("__qualname__")
-            if is_user_code(outer) and class_name is not None:
-                file = outer.f_code.co_filename
-                self._modules[file] = outer.f_globals["__name__"]
-                self._reads.setdefault((file, class_name, outer.f_lineno), effect)
-                return
-            outer = outer.f_back
+            frame = frame.f_back
 
     def values(self) -> list[ImportedValue]:
         """Return the values that the recorded statements assign, and the values derived from those."""
         return [
-            ImportedValue(self._modules[file], path, source, f"{os.path.basename(file)}, line {line}", advice)
+            ImportedValue(
+                self._modules[file], path, source, f"{os.path.basename(file)}, line {line}", is_volatile
+            )
             for file in self._modules
-            for path, (source, advice, line) in self._names_in(file).items()
+            for path, (source, is_volatile, line) in self._names_in(file).items()
         ]
 
-    def _names_in(self, file: str) -> dict[str, tuple[str, str, int]]:
-        """Return the source, advice and line for each name in a file that depends on a recorded read."""
+    def _names_in(self, file: str) -> dict[str, tuple[str, bool, int]]:
+        """Return the source, volatility and line for each name in a file that depends on a recorded read."""
         reads = {
-            (class_name, line): effect
-            for (read_file, class_name, line), effect in self._reads.items()
+            (class_name, line): read
+            for (read_file, class_name, line), read in self._reads.items()
             if read_file == file
         }
-        origins: dict[str, tuple[str, str, int]] = {}
+        origins: dict[str, tuple[str, bool, int]] = {}
         tree = ast.parse("".join(linecache.getlines(file)))
         modules = {
             alias.asname or alias.name
@@ -144,8 +157,8 @@ class ImportWatch:
         for enclosing_class, statement in _statements(tree):
             direct_read = next(
                 (
-                    (*effect, line)
-                    for (cls, line), effect in reads.items()
+                    (*read, line)
+                    for (cls, line), read in reads.items()
                     if cls == enclosing_class and statement.lineno <= line <= (statement.end_lineno or line)
                 ),
                 None,

@@ -16,8 +16,7 @@ from types import FrameType
 from typing import Any, Final, TypeVar
 
 from raftlog.checks.detectors.divergence import Place
-from raftlog.checks.detectors.side_effects import is_user_code
-from raftlog.checks.detectors.tracing import location_of, traced
+from raftlog.checks.detectors.tracing import is_user_code, location_of, traced
 from raftlog.machine.applying.faults import CallInterrupted
 
 T = TypeVar("T")

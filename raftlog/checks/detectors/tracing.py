@@ -8,10 +8,12 @@ from contextlib import contextmanager
 from types import FrameType, TracebackType
 from typing import Any
 
-from raftlog.checks.detectors.side_effects import is_user_code
 from raftlog.checks.state_access import is_in_codec
 from raftlog.machine.errors import MachineError
+from raftlog.machine.sandbox.scope import package_of
 
+LIBRARIES = sys.stdlib_module_names | {"raftlog", "jepsen_like"}
+"""Top-level packages that are not user code."""
 _LIBRARY_PACKAGES = ("jepsen_like", "raftlog", "asyncio", "collections", "contextlib", "random", "msgspec")
 
 
@@ -125,3 +127,19 @@ def location_of_declared(run: Callable[[], object]) -> str:
 
 def _location(frame: FrameType, line: int) -> str:
     return f"{frame.f_code.co_qualname} ({frame.f_code.co_filename}:{line})"
+
+
+def is_user_code(frame: FrameType) -> bool:
+    """Return whether a frame runs the user's code rather than a library's."""
+    return (
+        (package := package_of(frame)) not in LIBRARIES
+        and not package.startswith("namedtuple_")  # the generated `__new__`, also of raftlog's own tuples
+        and "site-packages" not in frame.f_code.co_filename
+    )
+
+
+def restore_profiler(profiler: Any) -> None:
+    """Reinstall what `sys.getprofile` returned. Under `cProfile` on Python 3.11, that is an object and no function."""
+    sys.setprofile(profiler if callable(profiler) else None)
+    if not callable(profiler) and hasattr(profiler, "enable"):
+        profiler.enable()

@@ -9,11 +9,10 @@ from typing import Final
 
 from raftlog.checks.detectors.divergence import Place, RecordedLine, first_change, first_divergence, recording
 from raftlog.checks.detectors.global_mutation import OutsideData
-from raftlog.checks.detectors.side_effects import EffectDetector
 from raftlog.checks.detectors.timeout import run_limited
 from raftlog.checks.diagnosis.failure_trace import Changes, changes_between, state_leaves, trace_statements
 from raftlog.checks.diagnosis.line_coverage import executed_lines
-from raftlog.checks.diagnosis.lint import GLOBAL_STATE_ADVICE, HARMLESS, Known, find_suspect
+from raftlog.checks.diagnosis.lint import GLOBAL_STATE_ADVICE, Known, find_suspect
 from raftlog.checks.formatting import GENERAL_ADVICE, truncate
 from raftlog.checks.replay import (
     Step,
@@ -138,7 +137,7 @@ class CauseFinder:
         return ""
 
     def _replay(self, index: int) -> Applier:
-        return apply_with_hook(self._make, self._log[:index], _run_sealed, self._probes)
+        return apply_with_hook(self._make, self._log[:index], _run_limited, self._probes)
 
     def _first_change(
         self,
@@ -201,9 +200,9 @@ class CauseFinder:
         """Describe a possible cause of nondeterminism anywhere in the log, including ends of sessions, or return ""."""
         names = {name.rpartition(".")[2]: (name, GLOBAL_STATE_ADVICE) for name in self._outside.changed()}
         lines = executed_lines(self._make, self._log, None, None, self._probes)
-        return find_suspect(self._make(), lines, names, max_rank=HARMLESS - 1)
+        return find_suspect(self._make(), lines, names)
 
 
-def _run_sealed(machine: StateMachine, body: bytes, context: Context, run: Callable[[], Result]) -> Result:
-    """Run a command with side effects blocked and a time limit: commands after a defect have not been checked."""
-    return run_limited(lambda: EffectDetector().run(run))
+def _run_limited(machine: StateMachine, body: bytes, context: Context, run: Callable[[], Result]) -> Result:
+    """Run a command with a time limit: commands after a defect have not been checked."""
+    return run_limited(run)

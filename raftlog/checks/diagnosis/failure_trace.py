@@ -19,8 +19,7 @@ from dataclasses import dataclass, field
 from types import FrameType, MappingProxyType
 from typing import Any, Final, NamedTuple
 
-from raftlog.checks.detectors.side_effects import EffectDetector, is_user_code
-from raftlog.checks.detectors.tracing import traced
+from raftlog.checks.detectors.tracing import is_user_code, traced
 from raftlog.checks.diagnosis.lint import source_nodes
 from raftlog.checks.formatting import LONG_RESULT, call_text, result_text, short_repr, truncate
 from raftlog.checks.replay import (
@@ -324,16 +323,16 @@ class _Replay:
             return run()
         outcomes: list[tuple[Result, Exception | None]] = []
 
-        def run_sealed() -> None:
-            outcomes.append(outcome_of(lambda: EffectDetector().run(run)))
+        def run_call() -> None:
+            outcomes.append(outcome_of(run))
 
         if len(self._calls) in self._wanted:
-            call.statements = trace_statements(machine, run_sealed)
+            call.statements = trace_statements(machine, run_call)
         elif self._wanted or call.at is None:
-            run_sealed()
+            run_call()
         else:
             state_before = state_leaves(machine) if self._state is None else self._state
-            run_sealed()
+            run_call()
             self._state = state_leaves(machine)
             call.places = changes_between(state_before, self._state).keys()
         [(result, error)] = outcomes

@@ -10,8 +10,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from types import CodeType, FrameType
 from typing import Any
 
-from raftlog.checks.detectors.side_effects import is_user_code, restore_profiler
-from raftlog.checks.detectors.tracing import traced
+from raftlog.checks.detectors.tracing import is_user_code, restore_profiler, traced
 from raftlog.checks.replay import applier_for, apply_with_hook, outcome_of, stepped_factory
 from raftlog.core.entry import Entry
 from raftlog.machine.result import Result

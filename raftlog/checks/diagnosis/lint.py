@@ -1,4 +1,4 @@
-"""Searches executed lines for possible causes of nondeterminism: sets, `hash()`, `id()`, caches and generators.
+"""Searches executed lines for possible causes of nondeterminism: `hash()`, `id()`, caches and generators.
 
 None of these is wrong in itself, so they are reported only after replicas have diverged.
 """
@@ -14,29 +14,18 @@ from collections.abc import Iterator, Mapping
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
-from raftlog.checks.detectors.side_effects import ZONE_ADVICE
 from raftlog.checks.diagnosis.line_coverage import Lines
 from raftlog.machine.state_machine import StateMachine
 
 _ATTRIBUTE_ADVICE = "keep it in an annotated attribute"
-_SET_ADVICE = (
-    "a set has another order in each process: use sorted(...), or dict.fromkeys(...) to keep the order"
-)
 GLOBAL_STATE_ADVICE = (
     "it is not part of the instance: no snapshot holds it, and all state machines of a process share it; "
     f"{_ATTRIBUTE_ADVICE}"
 )
 BUILTIN_ADVICE = {
-    "hash": "the hash of a string differs in each process: use zlib.crc32(text.encode())",
+    "hash": "a hash depends on the hash seed or on an address: use zlib.crc32(text.encode())",
     "id": "memory addresses differ on each node: number the objects in the state",
 }
-_ORDERLESS = frozenset(
-    ("len", "sorted", "sum", "any", "all", "isinstance", "set", "frozenset", "min", "max", "bool")
-)
-"""Functions whose result does not depend on a set's order, unless a `key` causes ties."""
-
-HARMLESS = 5
-"""The rank of constructs that are usually correct."""
 
 
 class Suspect(NamedTuple):
@@ -53,8 +42,8 @@ Known = Mapping[str, tuple[str, str]]
 """Suspicious names, each with a description and advice."""
 
 
-def find_suspect(machine: StateMachine, lines: Lines, known: Known, *, max_rank: int = HARMLESS) -> str:
-    """Describe the likeliest suspect in `lines` with a rank of at most `max_rank`, or return "".
+def find_suspect(machine: StateMachine, lines: Lines, known: Known) -> str:
+    """Describe the likeliest suspect in `lines`, or return "".
 
     The text has the form `Shop.order (shop.py, line 17) uses hash(): ...`.
     """
@@ -62,7 +51,6 @@ def find_suspect(machine: StateMachine, lines: Lines, known: Known, *, max_rank:
         (suspect, file, function)
         for file, numbers in lines.items()
         for suspect, function in _suspects_in(machine, file, numbers, known)
-        if suspect.rank <= max_rank
     ]
     if not candidates:
         return ""
@@ -84,7 +72,7 @@ def _suspects_in(
         if not isinstance(node, ast.expr) or node.lineno not in lines:
             continue
         name = str(getattr(node, "attr", "") or getattr(node, "id", ""))
-        suspect = _suspect(node, parents, machine, vars(module or ast))
+        suspect = _suspect(node, machine, vars(module or ast))
         if suspect is None and name in known:
             suspect = Suspect(0, node.lineno, *known[name])
         if suspect is not None:
@@ -115,13 +103,11 @@ def source_nodes(file: str) -> list[tuple[ast.AST, tuple[ast.AST, ...]]]:
     return nodes
 
 
-def _suspect(
-    node: ast.AST, parents: tuple[ast.AST, ...], machine: StateMachine, names: dict[str, Any]
-) -> Suspect | None:
+def _suspect(node: ast.AST, machine: StateMachine, names: dict[str, Any]) -> Suspect | None:
     """Return the suspect for an AST node, or None. `names` are the globals of the node's module."""
     match node:
         case ast.Attribute(value=ast.Name(id="time"), attr="timezone" | "altzone" | "tzname" | "daylight"):
-            return Suspect(0, node.lineno, f"time.{node.attr}", ZONE_ADVICE.format("UTC"))
+            return Suspect(0, node.lineno, f"time.{node.attr}", "every node has its own time zone: use UTC")
         case ast.Attribute(attr="__hash__"):
             return Suspect(1, node.lineno, "__hash__()", BUILTIN_ADVICE["hash"])
         case ast.Name(id=("hash" | "id") as name, ctx=ast.Load()) if name not in names:
@@ -129,23 +115,9 @@ def _suspect(
         case ast.Attribute(value=ast.Name(id="self" | "cls"), attr=name):
             return _suspect_value(node, name, getattr(type(machine), name, None))
         case ast.Name(id=name, ctx=ast.Load()) if name in names:
-            if isinstance(names[name], set | frozenset) and _order_matters(parents):
-                return Suspect(3, node.lineno, f"the order of the set {name}", _SET_ADVICE)
             return _suspect_value(node, name, names[name])
-        case ast.Call(func=ast.Name(id="set" | "frozenset")) | ast.Set() | ast.SetComp():
-            return Suspect(
-                3 if _order_matters(parents) else HARMLESS, node.lineno, "the order of a set", _SET_ADVICE
-            )
-        case ast.BinOp(left=left, right=right) if _is_view(left) or _is_view(right):
-            rank = 3 if _order_matters(parents) else HARMLESS
-            return Suspect(rank, node.lineno, f"the order of the set {ast.unparse(node)}", _SET_ADVICE)
         case _:
             return None
-
-
-def _is_view(node: ast.expr) -> bool:
-    """Return whether a node calls `keys()` or `items()`, whose result becomes a set under an operator."""
-    return isinstance(node, ast.Call) and getattr(node.func, "attr", "") in ("keys", "items")
 
 
 def _suspect_value(node: ast.expr, name: str, value: Any) -> Suspect | None:
@@ -154,7 +126,12 @@ def _suspect_value(node: ast.expr, name: str, value: Any) -> Suspect | None:
         text = "it returns cached results, which no snapshot holds: compute it anew, or keep it in an"
         return Suspect(0, node.lineno, f"{name}(), which has an lru_cache", f"{text} annotated attribute")
     if isinstance(value, random.Random):
-        return Suspect(0, node.lineno, f"{name}, a generator outside the state", "use context.random")
+        return Suspect(
+            0,
+            node.lineno,
+            f"{name}, a generator outside the state",
+            "call the functions of the random module",
+        )
     if isinstance(value, Iterator):
         return Suspect(0, node.lineno, f"{name}, which gives each value once", GLOBAL_STATE_ADVICE)
     if isinstance(value, ContextVar):
@@ -174,9 +151,6 @@ def _suspect_value(node: ast.expr, name: str, value: Any) -> Suspect | None:
             "all calls of a process share it: make it in the function, or keep it in an annotated attribute"
         )
         return Suspect(2, node.lineno, f"{name}(), which changes its default argument", text)
-    if isinstance(value, type) and (field := _clock_default_field(value)):
-        text = "every node computes its own value: pass a value made from context.log_time or context.random"
-        return Suspect(1, node.lineno, f"{name}, whose field {field} has a default_factory", text)
     return None
 
 
@@ -189,29 +163,3 @@ def _changed_variable(function: Any) -> str:
         instruction for instruction in dis.get_instructions(code) if instruction.opname == "STORE_DEREF"
     )
     return next((str(store.argval) for store in stores if store.argval in code.co_freevars), "")
-
-
-def _clock_default_field(cls: type) -> str:
-    """Return the name of a Struct field whose default factory reads a clock, or ""."""
-    fields = getattr(cls, "__struct_fields__", ())
-    defaults = getattr(cls, "__struct_defaults__", ())
-    for name, default in zip(fields[len(fields) - len(defaults) :], defaults, strict=True):
-        factory = getattr(default, "factory", None)
-        if getattr(factory, "__name__", "") in ("now", "utcnow", "today", "time", "time_ns"):
-            return str(name)
-    return ""
-
-
-def _order_matters(parents: tuple[ast.AST, ...]) -> bool:
-    """Return whether the expression around a set does more than count, sort or search the set."""
-    for parent in reversed(parents):
-        match parent:
-            case ast.BinOp():
-                continue
-            case ast.Compare():
-                return False
-            case ast.Call(func=ast.Name(id=name), keywords=keywords) if name in _ORDERLESS:
-                return bool(keywords) and name in ("min", "max", "sorted")
-            case _:
-                return True
-    return True

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftlog.checks.command_log import START, CommandLog, entry_of
-from raftlog.checks.detectors.side_effects import EffectDetector, OutsideEffect, is_user_code, package_of
+from raftlog.checks.detectors.host_reads import rejection_behind
 from raftlog.checks.detectors.timeout import (
     CommandTimeout,
     StepCounter,
@@ -25,7 +25,14 @@ from raftlog.checks.detectors.timeout import (
     TooManySteps,
     run_limited,
 )
-from raftlog.checks.detectors.tracing import describe, is_sql_syntax_error, location_of, traced, was_raised
+from raftlog.checks.detectors.tracing import (
+    describe,
+    is_sql_syntax_error,
+    is_user_code,
+    location_of,
+    traced,
+    was_raised,
+)
 from raftlog.checks.formatting import call_text
 from raftlog.checks.generate.calls import CallGenerator, decode_call
 from raftlog.checks.generate.values import MAX_CONSTANT, leaves_of
@@ -35,6 +42,8 @@ from raftlog.core.ids import Micros
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.errors import MachineError
 from raftlog.machine.result import Kind, Result
+from raftlog.machine.sandbox.calls import has_read_clock
+from raftlog.machine.sandbox.scope import package_of
 from raftlog.machine.serialization import map_deep, split_call
 from raftlog.machine.state_kinds import access_to, traits_of
 from raftlog.machine.state_machine import ApplyStopped, Context, StateMachine
@@ -177,6 +186,7 @@ class _LogBuilder:
         self._succeeded: set[bytes] = set()
         """The calls that have succeeded at least once."""
         self._timed_commands = [method for method in self._calls.commands if method.call.takes_context]
+        """The commands that may depend on the time. Others are added once they have read a clock."""
         self._expiries = 0
         self._counter = StepCounter()
         self._looping: set[str] = set()
@@ -312,16 +322,20 @@ class _LogBuilder:
         *,
         is_brief: bool = False,
     ) -> Result:
-        """Run one command with side effects blocked, under limits that suit its arguments, and record its exception."""
-        name, work = machine.method_of(body), partial(EffectDetector().run, run)
+        """Run one command under limits that suit its arguments, and record its exception."""
+        name = machine.method_of(body)
         if is_brief:  # `behaviour_of` limits the steps
-            limited = partial(run_limited, work, _REPLAY_SECONDS)
+            limited = partial(run_limited, run, _REPLAY_SECONDS)
         elif has_large_number(split_call(body)):
-            limited = partial(self._counter.run, work, _MAX_LOOP_STEPS, _LOOP_SECONDS)
+            limited = partial(self._counter.run, run, _MAX_LOOP_STEPS, _LOOP_SECONDS)
         else:
             is_suspect = name in self._looping and may_loop(decode_call(type(self._machine), body)[1])
-            limited = partial(self._counter.run, work, _MAX_LOOP_STEPS if is_suspect else MAX_STEPS)
+            limited = partial(self._counter.run, run, _MAX_LOOP_STEPS if is_suspect else MAX_STEPS)
         result, error = outcome_of(limited)
+        if has_read_clock(context) and isinstance(machine, Machine):
+            method = machine.method_in(body)
+            if method in self._calls.commands and method not in self._timed_commands:
+                self._timed_commands.append(method)
         if isinstance(error, CommandTimeout) and not is_brief:
             self._looping.add(name)
         if isinstance(error, CommandTimeout) and not isinstance(error, TooManySteps):
@@ -487,8 +501,10 @@ def _outline(value: object) -> object:
 
 def is_bug(error: Exception) -> bool:
     """Return whether an exception is a bug in the class, whatever well-typed arguments caused it."""
+    if rejection_behind(error) is not None:
+        return True
     match error:
-        case OutsideEffect() | NameError() | MachineError():  # of an error that is not declared
+        case NameError() | MachineError():  # of an error that is not declared
             return True
         case OverflowError():
             return str(error).startswith("can't serialize")  # a result of more than 64 bits

@@ -96,6 +96,12 @@ def in_sandbox(machine: type, context: Context, work: Callable[..., R], /, *args
     return sandbox.run_commands(context, work, *args)
 
 
+def has_read_clock(context: Context) -> bool:
+    """Return whether the command at the position of this context has read a clock."""
+    progress: _Progress | None = context._progress
+    return progress is not None and progress.identity == context.identity and progress.reads > 0
+
+
 class _Progress:
     """What one command has drawn and read so far."""
 

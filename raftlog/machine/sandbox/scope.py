@@ -195,6 +195,11 @@ def is_users(frame: FrameType, user_modules: Collection[str]) -> bool:
     return _role_of(frame.f_globals, user_modules) is _Role.USER
 
 
+def is_bystander(frame: FrameType) -> bool:
+    """Return whether a frame runs code whose own reads do not reach the state, such as an import or logging."""
+    return _role_of(frame.f_globals, ()) in (_Role.OWN, _Role.OBSERVER, _Role.LOCAL)
+
+
 def package_of(frame: FrameType) -> str:
     """Return the top-level package of the code that runs in a frame."""
     return str(frame.f_globals.get("__name__")).partition(".")[0]

@@ -6,6 +6,7 @@ import logging
 import os
 import random
 import smtplib
+import socket
 import subprocess
 import sys
 import threading
@@ -13,6 +14,7 @@ import time
 import urllib.request
 import uuid
 from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
 from typing import Any, ClassVar
 
 import msgspec
@@ -197,7 +199,7 @@ class Unannotated(Machine):
 
 
 def _noted(text: str) -> None:
-    with open(os.devnull, "w") as file:  # as a helper of the machine's module would
+    with open("/nonexistent/notes", "w") as file:  # as a helper of the machine's module would
         file.write(text)
 
 
@@ -212,12 +214,11 @@ class Worldly(Machine):
     def hide(self) -> str:
         """Tries to get away with it."""
         try:
-            return now().isoformat()
+            return str(os.getpid())
         except Exception:  # noqa: BLE001 - as people do
             return ""
 
 
-now = dt.datetime.now
 DEEDS: dict[str, Callable[[], object]] = {
     "time": time.time,
     "today": dt.date.today,
@@ -226,6 +227,9 @@ DEEDS: dict[str, Callable[[], object]] = {
     "file": lambda: _noted("x"),
     "print": lambda: print("x", file=sys.__stdout__),
     "environment": lambda: os.environ.get("HOME"),
+    "home": lambda: Path.home(),
+    "pid": os.getpid,
+    "host": socket.gethostname,
     "thread": lambda: threading.Thread(target=_noted).start(),
     "process": lambda: subprocess.run(["true"]),  # noqa: PLW1510
     "mail": lambda: smtplib.SMTP("127.0.0.1", 1),

@@ -1,8 +1,6 @@
 """`check_machine` reports machines that are not deterministic, and accepts those that are."""
 
 import cProfile
-import sys
-import time
 from collections.abc import Sequence
 from itertools import count
 from typing import Any
@@ -10,7 +8,7 @@ from typing import Any
 import pytest
 
 from raftlog.checks import determinism, replicas
-from raftlog.checks.detectors.side_effects import EffectDetector, OutsideEffect
+from raftlog.checks.detectors.host_reads import run_watched
 from raftlog.checks.determinism import CheckFailed, check_machine
 from raftlog.machine.calls import encode_call
 from raftlog.machine.method import command
@@ -69,7 +67,7 @@ BAD: list[tuple[type[Machine], Sequence[bytes], str]] = [
     (
         m.HashOrder,
         calls(m.HashOrder.add, *NAMES),
-        r"HashOrder.add\(.*\) returns \[.*\] here and \[.*\] in another process with another .* the order of a set",
+        r"HashOrder.add\(.*\) returns \[.*\] here and \[.*\] in another process with another .* the order of a set and",
     ),
     (m.Shared, calls(m.Shared.add, "a", "a"), "same log: Shared.add .* uses Shared.totals: it is not part of the"),
     (
@@ -77,7 +75,6 @@ BAD: list[tuple[type[Machine], Sequence[bytes], str]] = [
         [*calls(m.Global.join, "a"), *calls(m.Global.is_member, "a", "a", "a")],
         r"is_member\(.* returns True here and False .* uses .*careless.MEMBERS: it is not part of the instance",
     ),
-    (m.Local, [encode_call(m.Local.hour)], r"fromtimestamp\(\) without a zone: .*fromtimestamp\(seconds, UTC\)"),
     (
         m.KeepsHashOrder,
         [encode_call(m.KeepsHashOrder.merge, NAMES)],
@@ -91,6 +88,7 @@ BAD: list[tuple[type[Machine], Sequence[bytes], str]] = [
     (m.Lazy, [encode_call(m.Lazy.add)], r"after Lazy.add\(\) \(command 0\) .* Lazy.cache is set but not"),
     (m.Showing, calls(m.Showing.add, *NAMES), r"what Showing.capture\(\) gave .* is changed by entry 2: return"),
 ]  # fmt: skip
+BY_HASH_SEED = (m.Gossip, m.HashOrderedSnapshot, m.HashOrder, m.KeepsHashOrder)
 
 
 @pytest.mark.medium
@@ -99,7 +97,13 @@ def test_each_careless_machine_is_found(
     machine: type[Machine], commands: Sequence[bytes], sentence: str
 ) -> None:
     with pytest.raises(CheckFailed, match=sentence):
-        check_machine(machine, commands)
+        check_machine(machine, commands, hash_seeds=(1, 2) if machine in BY_HASH_SEED else None)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("machine,commands", [bad[:2] for bad in BAD if bad[0] in BY_HASH_SEED])
+def test_the_hash_seed_is_no_defect_by_default(machine: type[Machine], commands: Sequence[bytes]) -> None:
+    check_machine(machine, commands)
 
 
 def test_faults_may_be_allowed() -> None:
@@ -119,18 +123,15 @@ def test_a_class_that_cannot_be_imported_is_named() -> None:
 
 
 EFFECTS = [
-    ("time", r"Worldly.do \(.*, line \d+\) uses time.time\(\): .* use context.log_time"),
-    ("today", r"uses date.today\(\): .* use context.log_time"),
-    ("chance", r"uses random.Random.choice\(\): .* use context.random"),
-    ("uuid", r"uses uuid.uuid4\(\): .* use context.unique_id"),
-    ("file", r"_noted \(.*\) uses open\(\): every node does that .* in a handler of events"),
-    ("print", r"uses print\(\) with another file than sys.stdout or sys.stderr: every node does that"),
-    ("environment", "uses os.environ: every node does that by itself"),
+    ("file", r"_noted \(.*\) uses open\(\): a command must not change a file, .* in a handler of events"),
+    ("environment", r"<lambda> \(careless.py, line \d+\) uses os.environ: every node has its own value"),
+    ("home", r"uses pathlib.Path.home\(\): every node has its own value"),
+    ("pid", r"Worldly.do \(careless.py, line \d+\) uses os.getpid\(\)"),
+    ("host", r"uses socket.gethostname\(\)"),
     ("thread", r"uses threading.Thread.start\(\)"),
     ("process", r"uses subprocess.run\(\)"),
     ("mail", r"uses smtplib.SMTP.*\(\)"),
     ("web", r"uses urllib.request.urlopen\(\)"),
-    ("sleep", r"uses time.sleep\(\): every node waits"),
 ]
 
 
@@ -145,35 +146,32 @@ def test_cprofile_goes_on_after_a_command() -> None:
     def afterwards(): ...
 
     with cProfile.Profile() as profile:
-        EffectDetector().run(int)
+        run_watched(int)
         afterwards()
     assert afterwards.__code__ in [entry.code for entry in profile.getstats()]
 
 
-def test_an_effect_is_prevented_and_profiling_goes_on() -> None:
-    detector, after = EffectDetector(), []
-    before = sys.getprofile()
-    with pytest.raises(OutsideEffect, match=r"<lambda> \(test_determinism.py, line \d+\) uses time.time\(\)"):
-        detector.run(lambda: after.append(time.time()))
-    assert (after, sys.getprofile()) == ([], before)
-    assert detector.run(lambda: sorted({3, 1})) == [1, 3]
-
-
-def test_an_effect_is_found_though_the_command_catches_the_error() -> None:
-    with pytest.raises(CheckFailed, match=r"uses datetime.now\(\)"):
+def test_a_command_cannot_hide_a_read_of_its_host() -> None:
+    with pytest.raises(CheckFailed, match=r"uses os.getpid\(\)"):
         check_machine(m.Worldly, [encode_call(m.Worldly.hide)], hash_seeds=())
 
 
 def test_no_command_runs_after_one_with_an_effect(monkeypatch: pytest.MonkeyPatch) -> None:
     ran: list[int] = []
-    monkeypatch.setitem(m.DEEDS, "noted", lambda: (ran.append(1), time.time()))
-    with pytest.raises(CheckFailed, match=r"uses time.time\(\)"):
+    monkeypatch.setitem(m.DEEDS, "noted", lambda: (ran.append(1), m.DEEDS["pid"]()))
+    with pytest.raises(CheckFailed, match=r"uses os.getpid\(\)"):
         check_machine(m.Worldly, [encode_call(m.Worldly.do, "noted")] * 2, hash_seeds=())
     assert ran == [1]
 
 
-def test_logging_imports_and_seeded_chance_are_no_effects() -> None:
-    check_machine(m.Worldly, [encode_call(m.Worldly.do, "innocent")], hash_seeds=())
+@pytest.mark.parametrize("deed", ["innocent", "time", "today", "chance", "uuid", "print", "sleep"])
+def test_logging_imports_clocks_and_chance_are_no_effects(deed: str) -> None:
+    check_machine(m.Worldly, [encode_call(m.Worldly.do, deed)], hash_seeds=())
+
+
+@pytest.mark.medium
+def test_the_local_time_zone_is_no_defect() -> None:
+    check_machine(m.Local, [encode_call(m.Local.hour)])
 
 
 def test_a_class_that_no_node_would_start_with_is_refused() -> None:
