@@ -22,7 +22,7 @@ _CODECS: Final = (
     f"{_TRACKING}trackers",
     f"{_TRACKING}record_trackers",
 )
-_STORING: Final = ("Store._store", "_reject_new_attributes", "Table.__setitem__", "TrackedState.prepare")
+_STORING: Final = ("Store._store", "_reject_new_attributes", "Table.__setitem__", "TrackedState._check")
 
 
 def read_states(machines: Sequence[StateMachine], read: Callable[[], T]) -> T:

@@ -227,7 +227,7 @@ DEEDS: dict[str, Callable[[], object]] = {
     "file": lambda: _noted("x"),
     "print": lambda: print("x", file=sys.__stdout__),
     "environment": lambda: os.environ.get("HOME"),
-    "home": lambda: Path.home(),
+    "home": Path.home,
     "pid": os.getpid,
     "host": socket.gethostname,
     "thread": lambda: threading.Thread(target=_noted).start(),

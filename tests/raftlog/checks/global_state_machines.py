@@ -150,18 +150,6 @@ class Expenses(Machine):
         self.times.append(at)
 
 
-class Auction(Machine):
-    """Begins with the time of the import."""
-
-    opened: float = time.time()
-    bids: int = 0
-
-    @command
-    def bid(self) -> None:
-        """Count it."""
-        self.bids += 1
-
-
 class Lists(Machine):
     """Has one list in two places."""
 

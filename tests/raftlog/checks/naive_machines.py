@@ -6,6 +6,7 @@ import random
 import secrets
 import socket
 import time
+from contextlib import suppress
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Annotated
@@ -70,10 +71,8 @@ class Writing(Machine):
 class Hushed(Machine):
     @command
     def act(self, name: str) -> None:
-        try:
+        with suppress(Exception):
             TARGET.write_text(name)
-        except Exception:  # noqa: BLE001 - as people do
-            pass
 
 
 class Wrapping(Machine):

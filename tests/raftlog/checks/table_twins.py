@@ -1,8 +1,6 @@
 """The same mistakes in a class with a dict, and in a class with a table."""
 
 import os
-import random
-import time
 from collections import defaultdict
 from copy import deepcopy
 from dataclasses import dataclass, field
@@ -37,12 +35,8 @@ class Plain(Machine):
         self.items = {f"item-{n}": Item() for n in range(8)}
 
     @command
-    def clock(self, key: str) -> None:
-        self.items[key].count = time.time_ns()
-
-    @command
-    def chance(self, key: str) -> None:
-        self.items[key].count = random.getrandbits(20)  # noqa: TID251
+    def host(self, key: str) -> None:
+        self.items[key].count = os.getpid()
 
     @command
     def hash_order(self, key: str) -> None:

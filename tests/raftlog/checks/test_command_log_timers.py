@@ -1,6 +1,6 @@
 """`check_machine` and `check_upgrade` run a class's timers, and find mistakes that only these show."""
 
-import time
+import os
 
 import pytest
 
@@ -37,7 +37,7 @@ def test_a_mistake_in_the_command_of_a_timer_is_found() -> None:
 
         @command
         def stamp(self) -> None:
-            self.at = time.time()
+            self.at = os.getpid()
 
     with pytest.raises(CheckFailed, match=r"Stamped.stamp\(\) \(a timer after command 0\)"):
         check_machine(Stamped, [encode_call(Stamped.begin)], hash_seeds=())

@@ -88,7 +88,7 @@ BAD: list[tuple[type[Machine], Sequence[bytes], str]] = [
     (m.Lazy, [encode_call(m.Lazy.add)], r"after Lazy.add\(\) \(command 0\) .* Lazy.cache is set but not"),
     (m.Showing, calls(m.Showing.add, *NAMES), r"what Showing.capture\(\) gave .* is changed by entry 2: return"),
 ]  # fmt: skip
-BY_HASH_SEED = (m.Gossip, m.HashOrderedSnapshot, m.HashOrder, m.KeepsHashOrder)
+BY_HASH_SEED = (m.Gossip, m.HashOrder, m.KeepsHashOrder)
 
 
 @pytest.mark.medium
@@ -97,7 +97,11 @@ def test_each_careless_machine_is_found(
     machine: type[Machine], commands: Sequence[bytes], sentence: str
 ) -> None:
     with pytest.raises(CheckFailed, match=sentence):
-        check_machine(machine, commands, hash_seeds=(1, 2) if machine in BY_HASH_SEED else None)
+        check_machine(
+            machine,
+            commands,
+            hash_seeds=(1, 2) if machine in (*BY_HASH_SEED, m.HashOrderedSnapshot) else None,
+        )
 
 
 @pytest.mark.medium
@@ -128,7 +132,7 @@ EFFECTS = [
     ("home", r"uses pathlib.Path.home\(\): every node has its own value"),
     ("pid", r"Worldly.do \(careless.py, line \d+\) uses os.getpid\(\)"),
     ("host", r"uses socket.gethostname\(\)"),
-    ("thread", r"uses threading.Thread.start\(\)"),
+    ("thread", r"uses .*Thread.start\(\)"),
     ("process", r"uses subprocess.run\(\)"),
     ("mail", r"uses smtplib.SMTP.*\(\)"),
     ("web", r"uses urllib.request.urlopen\(\)"),

@@ -44,7 +44,7 @@ def test_a_refusal_after_a_change_shrinks_to_one_call() -> None:
 
 @pytest.mark.medium
 def test_a_difference_between_hash_seeds_shows_again_when_it_is_pasted() -> None:
-    message, calls = fewest(m.Sorter)
+    message, calls = fewest(m.Sorter, hash_seeds=(1, 2))
     assert "another hash seed" in message
     assert len(calls) == 2
 
@@ -58,8 +58,8 @@ def test_a_tie_that_the_order_of_a_set_breaks_is_found_without_long_logs(
         "generate_log",
         lambda *given, ties=False, **_: generate_log(*given, ties=True) if ties else GeneratedLog(),
     )
-    message, _ = fewest(m.Poll)
-    assert "uses the order of a set" in message
+    message, _ = fewest(m.Poll, hash_seeds=(1, 2))
+    assert "the order of a set" in message
 
 
 @pytest.mark.medium

@@ -1,6 +1,6 @@
 """`check_machine` ends sessions after the commands of a test."""
 
-import time
+import os
 
 import pytest
 
@@ -35,9 +35,9 @@ class Miscounts(Lobby):
         self.players.pop(session, None)
 
 
-class Timed(Lobby):
+class Hosted(Lobby):
     def session_ended(self, session: int, context: Context) -> None:
-        self.players[session] = f"left at {time.time()}"
+        self.players[session] = f"left in {os.getpid()}"
 
 
 def check(machine: type[Lobby]) -> None:
@@ -53,7 +53,7 @@ def check(machine: type[Lobby]) -> None:
             Miscounts,
             r"client that made these calls: the invariant .*\n +test_replicas_session_ends.py:\d+  self.players.pop",
         ),
-        (Timed, r"Timed.session_ended \(test_replicas_session_ends.py, line \d+\) uses time.time"),
+        (Hosted, r"Hosted.session_ended \(test_replicas_session_ends.py, line \d+\) uses os.getpid"),
     ],
 )
 def test_a_mistake_in_session_ended_is_found(machine: type[Lobby], found: str) -> None:

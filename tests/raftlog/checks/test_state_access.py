@@ -33,8 +33,7 @@ def names_line(text, method, offset):
 @pytest.mark.parametrize(
     "method, line, words",
     [
-        ("clock", 1, "use context.log_time"),
-        ("chance", 1, "use context.random"),
+        ("host", 1, "uses os.getpid"),
         ("outside", 2, "SEEN"),
         ("wrong_value", 1, "cannot be (saved|restored)"),
         ("wrong_key", 1, "cannot be (saved|restored)"),

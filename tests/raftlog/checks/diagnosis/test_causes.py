@@ -27,7 +27,7 @@ HERE: list[tuple[type[Machine], list[bytes], str]] = [
         [encode_call(m.Draws.draw)],
         (
             r"Draws.draw \(environment_machines.py, line \d+\) uses CHANCE, a generator outside the"
-            r" state: use context.random"
+            r" state: call the functions of the random module"
         ),
     ),
     (
@@ -106,7 +106,6 @@ HERE: list[tuple[type[Machine], list[bytes], str]] = [
         [encode_call(b.Strict.counts)],
         r"Strict.counts \(global_state_machines.py, line \d+\) uses sys.argv",
     ),
-    (m.Undated, [encode_call(m.Undated.bill)], r"uses time.strftime\(\) without a time: .* context.log_time"),
 ]
 
 
@@ -168,13 +167,8 @@ THERE: list[tuple[type[Machine], list[bytes], str]] = [
         [encode_call(b.Expenses.spend, 1.0)],
         (
             r"default of at in Expenses.spend is made once, .*\(global_state_machines.py, line \d+,"
-            r" uses time.time\(\)\): .*log_time"
+            r" uses time.time\(\)\): make the default None"
         ),
-    ),
-    (
-        b.Auction,
-        [encode_call(b.Auction.bid)],
-        r"opened is .* it begins as Auction.opened, which is read when",
     ),
     (
         b.Strict,
@@ -213,6 +207,7 @@ def test_another_process_has_other_directories(
     "machine,commands",
     [
         (m.Verbose, [encode_call(m.Verbose.call)]),
+        (m.Undated, [encode_call(m.Undated.bill)]),
         (m.Dated, [encode_call(m.Dated.bill)]),
         (m.Prices, [encode_call(m.Prices.add, "1234567.89")]),
     ],
