@@ -1,14 +1,17 @@
 """The classes of combined plans. One state machine has timers, a handler and a history, and is split and migrated."""
 
 import asyncio
+import random
+import time
 from typing import ClassVar, Literal, TypeAlias
+from uuid import uuid4
 
 from jepsen_like.sim.machines.journals import ROLLED_BACK, Journals
 from jepsen_like.sim.machines.kv_v1 import raise_local_error
 from jepsen_like.sim.machines.library import with_surcharge
 from jepsen_like.sim.machines.topics import Records
 from raftlog import Context, Delivery, Event, MachineError, command, handler, query
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, SANDBOXES_COMMANDS
 from raftlog.machine.division import Owns
 from raftlog.machine.tracking.state import level_of
 from statemachines.kv import KeyValue
@@ -37,12 +40,14 @@ class BilledJournals(Journals, emits=[ReceiptDue]):
     receipts: dict[str, list[tuple[str, str]]]
     fees: dict[str, list[int]]
     drafts: dict[str, list[str]]
+    tokens: dict[str, list[str]]
 
     def __init__(self) -> None:
         Journals.__init__(self)
         self.receipts = {}
         self.fees = {}
         self.drafts = {}
+        self.tokens = {}
 
     @command(shard_by="key")
     def charge(self, key: str) -> tuple[int, int]:
@@ -94,8 +99,22 @@ class BilledJournals(Journals, emits=[ReceiptDue]):
             self._disorder(key)
         return drafts, level_of(self)
 
+    @command(shard_by="key")
+    def issue_token(self, context: Context, key: str) -> str | None:
+        """Store and return a value made of randomness and the time. Return None below the level of the sandbox."""
+        if context.level < SANDBOXES_COMMANDS:
+            return None
+        token = f"{uuid4().hex} {random.random()} {time.time_ns()}"  # noqa: TID251
+        self.tokens.setdefault(key, []).append(token)
+        return token
+
+    @query(shard_by="key")
+    def read_tokens(self, key: str) -> list[str]:
+        return self.tokens.get(key, [])
+
     def keep_keys(self, owns: Owns) -> None:
         Journals.keep_keys(self, owns)
+        self.tokens = {key: tokens for key, tokens in self.tokens.items() if owns(key)}
         self.drafts = {key: drafts for key, drafts in self.drafts.items() if owns(key)}
         self.receipts = {key: receipts for key, receipts in self.receipts.items() if owns(key)}
         self.fees = {key: fees for key, fees in self.fees.items() if owns(key)}
