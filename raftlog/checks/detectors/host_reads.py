@@ -76,7 +76,7 @@ def run_watched(work: Callable[[], T]) -> T:
     findings: list[str] = []
 
     def on_read(read: HostRead) -> None:
-        if not findings and find_caller(HOST_NAMES[0], read.caller, ()) is not None:
+        if not findings and find_caller(read.caller, frozenset()) is not None:
             findings.append(_describe(read))
 
     gc_was_enabled = gc.isenabled()

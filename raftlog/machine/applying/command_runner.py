@@ -185,17 +185,13 @@ class CommandRunner:
         if isinstance(machine, WatchesLeader):
             machine.attach_leader_view(self.leader_view)
         self.event_buffer = EventBuffer(machine.name, machine.emits)
+        old = self.context
+        new = self.context = Context(
+            group=self._group, outlet=self.event_buffer, level=level, bind=self.sessions.bind
+        )
         # A migration may follow within the same entry.
-        old, self.context = (
-            self.context,
-            Context(group=self._group, outlet=self.event_buffer, level=level, bind=self.sessions.bind),
-        )
-        self.context.index, self.context.log_time, self.context.left_out = (
-            old.index,
-            old.log_time,
-            old.left_out,
-        )
-        self.context._requires_secret = old._requires_secret
+        new.index, new.log_time, new.left_out = old.index, old.log_time, old.left_out
+        new._requires_secret = old._requires_secret
         self.tables.shard_identity.attach(machine, self.context)
         self.context._secret = self.tables.secrets.secret
         self.set_level(level)

@@ -71,9 +71,8 @@ class Migrations:
             migrate = partial(
                 self._runner.mistyped.run, self._class_versions.class_at(versions.command_version), migrate
             )
-        self._runner.context.ordinal = (
-            MAX_COMMANDS - 1
-        )  # the commands of this entry have their own random values
+        # The commands of this entry have drawn the random values of their ordinals.
+        self._runner.context.ordinal = MAX_COMMANDS - 1
         try:
             machine = self._runner.in_sandbox(
                 migrate, self._runner.machine, versions.command_version, versions.level

@@ -6,9 +6,10 @@ import time
 from collections.abc import Callable
 from datetime import UTC, date, datetime, timedelta, tzinfo
 from functools import partial
+from types import ModuleType
 from typing import Any, Final, TypeAlias
 
-from raftlog.machine.sandbox.scope import Outside, Source, SourceKind
+from raftlog.machine.sandbox.scope import Outside, Source, SourceKind, hook_for
 
 Original: TypeAlias = Callable[..., Any]
 
@@ -109,6 +110,26 @@ def _astimezone(outside: Outside, original: Original, moment: datetime, tz: tzin
 def _wait(outside: Outside, original: Original, *args: Any, **kwargs: Any) -> Any:
     outside.before_wait()
     return original(*args, **kwargs)
+
+
+def redirect_zone_constants() -> None:
+    """Let `time.timezone` and the like describe UTC in a scope. Libraries derive the local zone from these constants."""
+
+    def as_property(name: str, in_utc: object) -> property:
+        def read(module: ModuleType) -> object:
+            return vars(module)[name]
+
+        source = Source(time, name, SourceKind.CLOCK, lambda outside, original, module: in_utc)
+        return property(
+            hook_for(source, read),
+            lambda module, value: vars(module).update({name: value}),
+            lambda module: vars(module).pop(name),
+        )
+
+    constants = {"timezone": 0, "altzone": 0, "daylight": 0, "tzname": ("UTC", "UTC")}
+    members: dict[str, object] = {name: as_property(name, value) for name, value in constants.items()}
+    members["__reduce__"] = lambda module: (__import__, ("time",))  # cloudpickle knows only plain modules
+    time.__class__ = type("module", (ModuleType,), members)
 
 
 _IS_WALL: Final = {

@@ -10,7 +10,7 @@ from functools import cache, partial
 from types import BuiltinFunctionType, ClassMethodDescriptorType, FrameType, FunctionType, MethodType
 from typing import Any, Final
 
-from raftlog.machine.sandbox.clocks import CLOCKS, DATETIME
+from raftlog.machine.sandbox.clocks import CLOCKS, DATETIME, redirect_zone_constants
 from raftlog.machine.sandbox.effects import EFFECTS, HOST_NAMES
 from raftlog.machine.sandbox.randomness import RANDOMNESS, route_shared_generator
 from raftlog.machine.sandbox.scope import Outside, Scope, Source, hook_for
@@ -47,6 +47,7 @@ def install() -> None:
             functions.clear()
             functions.update(saved)
         route_shared_generator()
+        redirect_zone_constants()
         _verify()
 
 

@@ -5,6 +5,7 @@ import threading
 from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from functools import cache
+from pathlib import PurePath
 from random import Random
 from types import FrameType
 from typing import Any, Final, NamedTuple, TypeVar
@@ -178,7 +179,7 @@ def find_caller(
 ) -> FrameType | None:
     """Return the innermost frame outside the standard library, if the call is part of the user's work in this scope.
 
-    `user_modules` are the user's even if they are installed, as are the other modules of their packages.
+    `user_modules` define the class. Their packages are the user's, and so are the modules beside those, unless installed.
     """
     if source and source.kind is SourceKind.CLOCK and frame is not None and package_of(frame) in _TIMEOUTS:
         return None
@@ -237,5 +238,16 @@ def _classify(module: str, file: str, user_modules: frozenset[str]) -> _Role:
         return _Role.OBSERVER
     if package in sys.stdlib_module_names:
         return _Role.STANDARD
-    is_installed = "site-packages" in file or "dist-packages" in file
-    return _Role.LIBRARY if is_installed else _Role.USER
+    beside = {_import_root(each, getattr(sys.modules.get(each), "__file__", None)) for each in user_modules}
+    root = _import_root(module, file)
+    return (
+        _Role.USER
+        if root in beside and root.name not in ("site-packages", "dist-packages")
+        else _Role.LIBRARY
+    )
+
+
+def _import_root(module: str, file: object) -> PurePath:
+    """Return the folder that holds a module's top-level package."""
+    parts = PurePath(str(file)).parts
+    return PurePath(*parts[: -1 - module.count(".") - (parts[-1:] == ("__init__.py",))])

@@ -56,6 +56,10 @@ READINGS = {
     "localtime": (lambda: time.localtime()[:6], NAIVE.timetuple()[:6]),
     "texts": (lambda: {time.ctime(), time.asctime()}, {"Tue Nov 14 22:13:20 2023"}),
     "strftime": (lambda: time.strftime("%H %Z %z %s %%s"), "22 UTC +0000 1700000000 %s"),
+    "constants": (
+        lambda: (time.timezone, time.altzone, time.daylight, time.tzname),
+        (0, 0, 0, ("UTC", "UTC")),
+    ),
     "library": (lambda: formatdate(localtime=True), "Tue, 14 Nov 2023 22:13:20 +0000"),
     "factories": (lambda: (Model().at, Struct().at, Record().at), (NAIVE, NAIVE.date(), NOW / 1e6)),
 }

@@ -85,7 +85,7 @@ def test_a_command_cannot_swallow_a_rejection_but_a_library_can(at):
         with suppress(Exception):
             socket.socket()
 
-    library = {"__name__": "library", "__file__": "/site-packages/library.py", "socket": socket}
+    library = {"__name__": "library", "__file__": "/vendor/library.py", "socket": socket}
     exec("def has_network():\n  try: socket.socket()\n  except Exception: return False", library)
     host = Host()
     swallowed, probed, later = host.entry(notify, library["has_network"], lambda: 1)

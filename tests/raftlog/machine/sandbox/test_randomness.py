@@ -11,6 +11,7 @@ from random import choice
 import pydantic
 import pytest
 
+from raftlog.core.deployment import Switch, encode_record
 from raftlog.machine.sandbox.calls import OutsideEffect
 from tests.raftlog.machine.sandbox.support import NOW, Host
 
@@ -95,5 +96,5 @@ def test_queries_draw_real_values():
 
 def test_a_real_log_without_a_secret_gives_no_values_that_could_be_guessed():
     host = Host(secret=b"")
-    host.applier._runner.context._requires_secret = True
+    host.applier.apply(host.log.no_op(encode_record(Switch(None, (), host.applier.gate.code))))
     assert isinstance(host.command(lambda: secrets.token_hex()), OutsideEffect)
