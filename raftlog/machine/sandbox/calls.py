@@ -24,6 +24,7 @@ from raftlog.machine.sandbox.scope import (
     find_caller,
     is_users,
     package_of,
+    run_outside,
 )
 from raftlog.machine.sandbox.sets import order_copies, order_unpacking
 from raftlog.machine.serialization import contains
@@ -264,7 +265,7 @@ class _Queries(Scope, Outside):
         return self if is_covered else None
 
     def wall_ns(self) -> int | None:
-        return None if self._read_clocks is None else self._read_clocks()[0] * 1000
+        return None if self._read_clocks is None else run_outside(self._read_clocks)[0] * 1000
 
     def monotonic_ns(self) -> int | None:
-        return None if self._read_clocks is None else self._read_clocks()[1] * 1000
+        return None if self._read_clocks is None else run_outside(self._read_clocks)[1] * 1000

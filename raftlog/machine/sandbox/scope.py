@@ -168,9 +168,7 @@ _FOR_USER: Final = (
     "raftlog.client.", "raftlog.machine.tracking.", "raftlog.machine.values.", "raftlog.machine.atomic.value_codec",
     "raftlog.machine.applying.partial_updates", "raftlog.machine.applying.mistyped_fields",
 )  # fmt: skip
-_OWN_IO: Final = (
-    "raftlog.machine.atomic.record_file", "raftlog.machine.saving.scratch_space", "raftlog.node.", "raftlog.server.",
-)  # fmt: skip
+_OWN_FILES: Final = ("raftlog.machine.atomic.record_file", "raftlog.machine.saving.scratch_space")
 _OWN: Final = ("raftlog", "statemachines", "jepsen_like")
 
 
@@ -223,8 +221,12 @@ def _classify(module: str, file: str, user_modules: frozenset[str]) -> _Role:
     package = module.partition(".")[0]
     if module in user_modules:
         return _Role.USER
-    if module.startswith(_OWN_IO):
+    if module in _OWN_FILES:
         return _Role.LOCAL
+    if module.startswith(
+        ("raftlog.node.", "raftlog.server.")
+    ):  # gevent or a tracer may have patched what they call
+        return _Role.OBSERVER
     if package in _OWN:
         if module in (__name__, f"{__package__}.randomness"):  # these run `uuid1` on the caller's behalf
             return _Role.STANDARD
