@@ -50,11 +50,12 @@ class HashSeeds:
 
     @property
     def is_choice_due(self) -> bool:
-        """Whether the leader of group 0 has yet to choose a seed, and is free to do so now."""
+        """Whether the leader of group 0 is free to choose a seed, and this node has yet to learn the choice."""
         first = self.replicas[META_GROUP]
         seal = first.applier.seal
         is_free = first.membership.versions.level >= LOGS_SECRETS and (seal is None or seal.is_released)
-        return is_free and not first.applier.tables.secrets.secret
+        table = first.applier.tables.secrets
+        return is_free and not self.of_cluster and (not table.secret or bool(table.hash_seed))
 
     def conditions(self) -> Iterator[Condition]:
         if self.awaits_restart:

@@ -37,8 +37,8 @@ class SecretTable(Machine):
     @command
     def declare(self, context: Context, secret: bytes, hash_seed: int) -> None:
         """Replace the secret. Keep an earlier hash seed, because one process must be able to replay the whole log."""
+        self.hash_seed = self.hash_seed or hash_seed  # first, for readers in other threads
         self.secret = context._secret = secret
-        self.hash_seed = self.hash_seed or hash_seed
 
     def check(self, body: bytes, *, query: bool = False) -> str | None:
         """Reject all calls of clients. The leader's own commands bypass this check."""

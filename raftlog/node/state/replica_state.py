@@ -169,7 +169,10 @@ class ReplicaState:
         return self.apply_queue.is_between_entries and self.may.save
 
     def _can_record(self) -> bool:
-        may = self.may
+        may, seeds = self.may, self.context.hash_seeds
+        # `__init__` has run under the seed of this process, and may give another state under the cluster's seed.
+        if self.marks.has_no_past and seeds.may_restart and seeds.of_cluster != seeds.own:
+            return False
         return may.save and may.vouch and self.apply_queue.is_between_entries
 
     @property
@@ -465,6 +468,8 @@ class ReplicaState:
             self.applier.gate.checks_code and self.applier.gate.code.id
         ):
             return
+        if self.marks.has_no_past and self.context.hash_seeds.awaits_restart:
+            return  # `__init__` must run again, under the cluster's hash seed
         await self._apply_whole_log()
         queue.is_frozen = True
         if len(self.raft.state.membership.quorum.voters) > 1:

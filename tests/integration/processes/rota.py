@@ -7,9 +7,11 @@ from raftlog import Machine, command, query
 
 class Rota(Machine):
     plans: list[list[str]]
+    days: list[str]
 
     def __init__(self) -> None:
         self.plans = []
+        self.days = list({"mon", "tue", "wed", "thu", "fri", "sat", "sun"})
 
     @command
     def plan(self, names: list[str]) -> list[str]:

@@ -57,6 +57,7 @@ def test_nodes_agree_on_a_secret_seed_and_keep_it_through_crashes_a_join_and_a_r
         assert order == order_under(seed) != order_under(42)
         assert stat.S_IMODE((tmp_path / "n1" / hash_seed.FILE).stat().st_mode) == 0o600
         assert count_restarts(nodes) == 2
+        assert not any("fenced" in line or "differ" in line for node in nodes for line in node.lines)
         assert str(seed) not in repr([node.lines for node in nodes]) + succeed("status", "--json", *addresses)
 
     # All nodes were killed. One has lost its copy of the seed, and a fourth node joins.
