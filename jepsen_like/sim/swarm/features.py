@@ -150,6 +150,7 @@ FEATURES = (
         gates=("event/draft-kept-at-old-level", "event/draft-undone-after-rise", "event/query-undone"),
         first_seed=FIRST_ROLLBACKS_SEED,
     ),
+    Feature("tokens", "event/token-issued", first_seed=FIRST_ROLLBACKS_SEED),
 )
 
 

@@ -16,12 +16,13 @@ import xxhash
 
 # Calls import this on first use, which spares clients. A node's files may have been replaced by then.
 import raftlog.machine.applying.plain_calls  # noqa: F401
-from raftlog.core.deployment import MARK, Code, record_in
+from raftlog.core.deployment import MARK, Code, Switch, record_in
+from raftlog.core.digests import RESULT_BITS
 from raftlog.core.entry import Command, CommandId, Entry, EntryKind, decode_commands
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, ClusterId, EntryId, GroupId, Micros
 from raftlog.core.membership import decode_membership
-from raftlog.core.versions import BEGINS_HISTORY, LEVEL, SANDBOXES_COMMANDS, Versions
+from raftlog.core.versions import BEGINS_HISTORY, DIGESTS_WRITES, LEVEL, SANDBOXES_COMMANDS, Versions
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.code_gate import CodeGate
 from raftlog.machine.applying.command_checks import CommandChecks
@@ -58,7 +59,7 @@ from raftlog.machine.result import Result
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import FORMAT, MAGIC, SnapshotHead
 from raftlog.machine.seal import Seal
-from raftlog.machine.state_kinds import ReadTracker, access_to, for_other_threads
+from raftlog.machine.state_kinds import ReadTracker, access_to, digest_writes, for_other_threads
 from raftlog.machine.state_machine import GROUPS, MACHINE, ApplyStopped, StateMachine
 from raftlog.machine.timer_requests import TimerChange
 from raftlog.machine.undo import Undo
@@ -71,6 +72,7 @@ _NEW_HISTORY_WINDOW = 1_000
 """Entries after a restore within which a rise of the feature level still calls `StateMachine.begin_history`. A later
 rise is the upgrade of a cluster that an earlier release restored, and must not fence its clients."""
 _DIGEST_AND_CHECKSUM = struct.Struct("<QQ")
+_DIGESTS_AND_WRITES = struct.Struct("<QQQ")
 _kind = attrgetter("kind")
 _encode_results = msgspec.msgpack.Encoder().encode
 
@@ -95,7 +97,10 @@ class Applier:
     log_time: Micros
     """The log time of the last applied entry."""
     digest: int
-    """A running 64-bit hash of all entries, results and events so far. A mismatch means that a replica diverged."""
+    """A running 64-bit hash of all entries, results and events so far. A mismatch means that a replica diverged.
+
+    From the feature level `DIGESTS_WRITES` on, the bits other than `RESULT_BITS` also cover what was written.
+    """
     hash_seed: int | None = None
     """The hash seed of this process, or 0 if it is unknown. With None, entries are applied under any seed."""
     _entry: Entry | None
@@ -176,7 +181,7 @@ class Applier:
         self.queries = QueryRunner(self._runner, isolation, self.checks, lambda: self.applied.index)
         self._clock = EntryClock(self._runner)
         self.migrations = Migrations(
-            self.class_versions, self._runner, self._clock, self.first_versions, self._digest_failed_migration
+            self.class_versions, self._runner, self._clock, self.first_versions, self._digest_migration
         )
         self._sealing = Sealing(self.class_versions, self._runner, self._clock, self.migrations)
         self._is_applying = False
@@ -376,8 +381,14 @@ class Applier:
         if self.lacks_hash_seed:
             raise OtherHashSeed(entry.index, self.tables.secrets.hash_seed)
         if entry.kind is EntryKind.NO_OP or not self.gate.has_own_state:
-            self.gate.admit(entry, self._decode(record_in, entry), self.digest, runner.machine)
+            self.gate.admit(entry, record := self._decode(record_in, entry), self.digest, runner.machine)
+            # New code has stood in for the old code, from another snapshot on each node. The gate has compared states.
+            if isinstance(record, Switch) and record.replayed is not None:
+                self.digest = self._digest_of_results
         runner.context.table_limit = self.gate.table_limit
+        runner.context._requires_secret = (deployment := self.gate.deployment) is not None and bool(
+            deployment.code.id
+        )
         self._clock.advance(
             entry, self.applied, entry.log_time - self.log_time, self.migrations.versions.level
         )
@@ -463,7 +474,8 @@ class Applier:
 
     def _finish(self, entry: Entry, results: list[Result]) -> None:
         """Fold the entry and its effects into the digest, and mark the entry as applied."""
-        seed = xxhash.xxh3_64_intdigest(_DIGEST_AND_CHECKSUM.pack(self.digest, entry.checksum))
+        previous = self.digest
+        seed = xxhash.xxh3_64_intdigest(_DIGEST_AND_CHECKSUM.pack(self._digest_of_results, entry.checksum))
         self.digest = xxhash.xxh3_64_intdigest(_encode_results(results), seed)
         runner = self._runner
         if rows := runner.event_buffer.rows:
@@ -482,6 +494,7 @@ class Applier:
         self.may_have_diverged = runner.may_have_diverged
         if self.may_have_diverged:
             self.digest = digest_of_state(runner.machine, self.digest)
+        self._digest_writes(previous)
         self.applied = entry.id
         self.log_time = entry.log_time
         self._entry = None
@@ -511,9 +524,23 @@ class Applier:
         self._runner.seal = None
         self._runner.replace_tables(self.tables.after_split(of_child=True))
 
-    def _digest_failed_migration(self, error: BaseException) -> None:
-        self.digest = xxhash.xxh3_64_intdigest(b"migrate", self.digest)
-        self.may_have_diverged |= may_be_local(error)
+    @property
+    def _digest_of_results(self) -> int:
+        return self.digest & RESULT_BITS if self.versions.level >= DIGESTS_WRITES else self.digest
+
+    def _digest_writes(self, previous: int, *, of_all: bool = False) -> None:
+        """Complete a digest that covers the latest results. `previous` is the digest before those results."""
+        if self.versions.level >= DIGESTS_WRITES:
+            writes = digest_writes(self._runner.machine, of_all=of_all)
+            mixed = xxhash.xxh3_64_intdigest(_DIGESTS_AND_WRITES.pack(previous, self.digest, writes))
+            self.digest = mixed & ~RESULT_BITS | self.digest & RESULT_BITS
+
+    def _digest_migration(self, error: BaseException | None) -> None:
+        previous = self.digest
+        if error is not None:
+            self.digest = xxhash.xxh3_64_intdigest(b"migrate", self._digest_of_results)
+            self.may_have_diverged |= may_be_local(error)
+        self._digest_writes(previous, of_all=error is None)
 
     def _decode(self, decode: Callable[[T], R], encoded: T) -> R:
         try:

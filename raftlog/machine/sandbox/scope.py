@@ -5,6 +5,7 @@ import threading
 from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from functools import cache
+from pathlib import PurePath
 from random import Random
 from types import FrameType
 from typing import Any, Final, NamedTuple, TypeVar
@@ -167,15 +168,20 @@ _FOR_USER: Final = (
     "raftlog.client.", "raftlog.machine.tracking.", "raftlog.machine.values.", "raftlog.machine.atomic.value_codec",
     "raftlog.machine.applying.partial_updates", "raftlog.machine.applying.mistyped_fields",
 )  # fmt: skip
+_OWN_IO: Final = (
+    "raftlog.machine.atomic.record_file", "raftlog.machine.saving.scratch_space", "raftlog.node.", "raftlog.server.",
+)  # fmt: skip
 _OWN: Final = ("raftlog", "statemachines", "jepsen_like")
 
 
-def find_caller(source: Source, frame: FrameType | None, user_modules: frozenset[str]) -> FrameType | None:
+def find_caller(
+    frame: FrameType | None, user_modules: frozenset[str], source: Source | None = None
+) -> FrameType | None:
     """Return the innermost frame outside the standard library, if the call is part of the user's work in this scope.
 
-    `user_modules` are the user's even if they are installed, as are the other modules of their packages.
+    `user_modules` define the class. Their packages are the user's, and so are the modules beside those, unless installed.
     """
-    if source.kind is SourceKind.CLOCK and frame is not None and package_of(frame) in _TIMEOUTS:
+    if source and source.kind is SourceKind.CLOCK and frame is not None and package_of(frame) in _TIMEOUTS:
         return None
     caller, is_users = None, False
     while frame is not None:
@@ -198,6 +204,11 @@ def is_users(frame: FrameType, user_modules: frozenset[str]) -> bool:
     return _role_of(frame.f_globals, user_modules) is _Role.USER
 
 
+def is_bystander(frame: FrameType) -> bool:
+    """Return whether a frame runs code whose own reads do not reach the state, such as an import or logging."""
+    return _role_of(frame.f_globals, ()) in (_Role.OWN, _Role.OBSERVER, _Role.LOCAL)
+
+
 def package_of(frame: FrameType) -> str:
     """Return the top-level package of the code that runs in a frame."""
     return str(frame.f_globals.get("__name__")).partition(".")[0]
@@ -212,6 +223,8 @@ def _classify(module: str, file: str, user_modules: frozenset[str]) -> _Role:
     package = module.partition(".")[0]
     if module in user_modules:
         return _Role.USER
+    if module.startswith(_OWN_IO):
+        return _Role.LOCAL
     if package in _OWN:
         if module in (__name__, f"{__package__}.randomness"):  # these run `uuid1` on the caller's behalf
             return _Role.STANDARD
@@ -225,5 +238,16 @@ def _classify(module: str, file: str, user_modules: frozenset[str]) -> _Role:
         return _Role.OBSERVER
     if package in sys.stdlib_module_names:
         return _Role.STANDARD
-    is_installed = "site-packages" in file or "dist-packages" in file
-    return _Role.LIBRARY if is_installed else _Role.USER
+    beside = {_import_root(each, getattr(sys.modules.get(each), "__file__", None)) for each in user_modules}
+    root = _import_root(module, file)
+    return (
+        _Role.USER
+        if root in beside and root.name not in ("site-packages", "dist-packages")
+        else _Role.LIBRARY
+    )
+
+
+def _import_root(module: str, file: object) -> PurePath:
+    """Return the folder that holds a module's top-level package."""
+    parts = PurePath(str(file)).parts
+    return PurePath(*parts[: -1 - module.count(".") - (parts[-1:] == ("__init__.py",))])

@@ -56,6 +56,7 @@ class JournalWriters:
     Writers make few calls, except for a burst around each seal. The subscriber also holds all keys, and then only
     renews its session. With the features in `_STEADY_KINDS`, the subscriber calls steadily too. With
     `rollbacks`, the first writer also sends commands that fail after their changes, and queries that change the state.
+    With `tokens`, it sends commands that use clocks and randomness.
     """
 
     later: Sequence[Callable[[], StateMachine]] = ()
@@ -77,6 +78,8 @@ class JournalWriters:
         """The writes with an idempotency key that no client is sending."""
         self._levels: Counter[str] = Counter()
         """The feature level at which the last draft of each key ran. The levels of shards rise separately."""
+        self._tokens: dict[str, str] = {}
+        """The key of each acknowledged token."""
         self._is_deposing = False
         """Whether the steady reader waits, so that it still has its witnesses when its leader's state is stale."""
 
@@ -93,6 +96,9 @@ class JournalWriters:
             if world.plan.has_feature("rollbacks") and caller.name == "c1":
                 patient = caller.with_overtime("rollbacks")
                 tasks.create_task(call_repeatedly(patient, 3 * self._workload.rate, until, self._try_draft))
+            if world.plan.has_feature("tokens") and caller.name == "c1":
+                patient = caller.with_overtime("tokens")
+                tasks.create_task(call_repeatedly(patient, self._workload.rate, until, self._try_token))
             if int(caller.name[1:]) > self._workload.clients:
                 if self._steady_kinds:
                     tasks.create_task(self._call_steadily(caller.with_overtime(*_STEADY_KINDS), until))
@@ -189,6 +195,26 @@ class JournalWriters:
     async def append(self, caller: Caller, key: str) -> None:
         """Append a new value to a journal, and record the outcome."""
         await self._send(caller, self.history.new_write(key))
+
+    async def _try_token(self, caller: Caller) -> None:
+        with suppress(CallFailed, CallUnknown):
+            await self._check_tokens(caller, caller.random.choice(self._keys))
+
+    async def _check_tokens(self, caller: Caller, key: str) -> None:
+        """Issue a token, and check that all acknowledged tokens of its key are stored, each once."""
+        try:
+            token = await caller.call(BilledJournals.issue_token, key)
+        except MachineFault as fault:
+            raise Violation("F8", f"a command cannot use clocks and randomness: {fault}") from None
+        if token is not None:
+            self._tokens[token] = key
+            caller.world.trace.count("event/token-issued")
+        known = {each for each, owner in self._tokens.items() if owner == key}
+        stored = await caller.call(BilledJournals.read_tokens, key)
+        if missing := known.difference(stored):
+            raise Violation("F8", f"{key} has lost the acknowledged token {min(missing)}")
+        if len({each.split()[0] for each in stored}) < len(stored):
+            raise Violation("F8", f"{key} has one random id twice: {stored}")
 
     async def _try_draft(self, caller: Caller) -> None:
         """Store a draft with a command that probably fails, and compare the key's drafts with the model."""
@@ -290,6 +316,8 @@ class JournalWriters:
             levels = (group.membership.versions.level for group in serving_groups(caller.world))
             if caller.world.plan.has_feature("rollbacks") and min(levels) >= COMMANDS_ARE_ATOMIC:
                 await self._send_draft(caller, key, caller.random.choice(get_args(DraftEnding)[1:]))
+            if caller.world.plan.has_feature("tokens"):
+                await self._check_tokens(caller, key)
         if caller.probed_host is None and self._repeatable:
             await self._send_once(caller, self._repeatable.pop(0))
         await self._read_each(caller, keys)

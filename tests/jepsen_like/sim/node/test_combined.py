@@ -27,6 +27,7 @@ from raftlog import Context
 from raftlog.client.engine import blocking_attempts
 from raftlog.machine.builtin.outbox import Outbox
 from raftlog.machine.result import Kind, Result
+from raftlog.machine.sandbox import calls
 from raftlog.machine.tracking.commit import Commit
 from raftlog.machine.tracking.undo_log import UndoLog
 from statemachines.kv.history import History
@@ -195,6 +196,7 @@ def test_a_run_with_damaged_and_restored_tables_can_be_repeated() -> None:
         ("blocking", "G14", blocking_attempts, "result_in", lambda *_: Result(Kind.OK, b"\x90")),
         ("tables", "F6", Context, "begin_again", lambda *_: None),
         ("rollbacks", "F6", Context, "begin_again", lambda *_: None),
+        ("tokens", "F8", calls._Commands, "random_bytes", lambda self, size: bytes(size)),
         ("rollbacks", "F6", UndoLog, "undo", lambda self, mark=0: self.writes.clear()),
         ("rollbacks", "F6", Commit, "count_references", lambda *_: None),
     ],
