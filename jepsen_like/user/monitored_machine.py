@@ -88,9 +88,7 @@ class MonitoredMachine(MachineWrapper):
         return f"{self.inner.method_of(body)} (entry {index}, command {ordinal})"
 
     def _report_exception(self, call_name: str, error: BaseException) -> None:
-        if isinstance(error, Unsealed):
-            self._report(Violation("sealed", f"{call_name}: {error}"))
-        elif isinstance(error, OutsideEffect):
+        if isinstance(error, Unsealed) or isinstance(error, OutsideEffect):
             self._report(Violation("sealed", f"{call_name}: {error}"))
         elif isinstance(error, CommandTimeout):
             self._report(Violation("slow", f"{call_name} {error}: {SLOW_ADVICE}"))

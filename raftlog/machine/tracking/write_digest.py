@@ -11,9 +11,10 @@ MessagePack arrays. Each begins with the command's ordinal and a path of an attr
 | `[[ordinal, *path], length, items]` | a list whose items have shifted, with the items beyond its former length |
 | `[table, sum of its row hashes]` | each table that has rows, once for the entry |
 
-Values and keys are in the form of `canonical`. A container or object that is assigned counts with its whole content,
-and the writes within it do not count. Only net changes count, and their order does not: a loop over a set may write in
-another order on each node. For the same reason the order of a dict is not covered, nor the index of an insertion.
+Values and keys are in the form of `canonical`; in a lost item, the nodes that the command has written are nil. A
+container or object that is assigned counts with its whole content, and the writes within it do not count. Only net
+changes count, and their order does not: a loop over a set may write in another order on each node. For the same reason
+the order of a dict is not covered, nor the index of an insertion.
 """
 
 from collections import deque
@@ -170,20 +171,21 @@ class WriteDigest:
                 self._added += repeat((path, canonical(item)), count)
             else:
                 # The command may have put anything into a node that it has removed.
-                is_gone = id(item) not in self._places.steps
-                self._subtracted += repeat((path, canonical(item, written if is_gone else ())), -count)
+                self._subtracted += repeat((path, canonical(item, written)), -count)
 
 
 class _ItemChanges:
     """The items that a command has added to a set, or to a list whose length has changed, and those it has removed."""
 
-    __slots__ = ("_counts", "_items", "node", "tail")
+    __slots__ = ("_counts", "_indexes", "_items", "node", "tail")
 
     def __init__(self, node: Any, writes: Sequence[Write]) -> None:
         self.node = node
         self.tail: list[Any] | None = None
         """The items of a list or deque beyond its former length."""
         self._items: dict[int, Any] = {}
+        self._indexes: dict[int, int] = {}
+        """The index at which each item was added to a list, by id."""
         self._counts: dict[int, int] = {}
         """The net additions of each item, by id. Equal items may have several ids, whose hashes then cancel."""
         if isinstance(node, set):
@@ -193,10 +195,11 @@ class _ItemChanges:
             for write in writes:
                 self._count(write[2] if len(write) == 3 else (write[2],), 1 if len(write) == 4 else -1)
         else:
-            for _, _, _, old, new, _ in writes:
+            for _, _, start, old, new, _ in writes:
                 if old is not new:
                     self._count(old, -1)
                     self._count(new, 1)
+                    self._indexes.update(zip(map(id, new), range(start, start + len(new)), strict=True))
             self.tail = list(islice(reversed(node), max(0, len(node) - writes[0][5])))[::-1]
 
     def _count(self, items: Iterable[Any], step: int) -> None:
@@ -210,9 +213,9 @@ class _ItemChanges:
                 places.remove(self._items[key])
 
     def enter(self, places: Places) -> None:
-        for key, count in self._counts.items() if self.tail is not None else ():
-            if count > 0:
-                places.add(self._items[key], self.node, len(self.node) - 1)
+        for key, at in self._indexes.items():
+            if self._counts[key] > 0:
+                places.add(self._items[key], self.node, at)
 
     def except_tail(self) -> list[tuple[Any, int]]:
         """Return each item with its net additions to the part of the container before `tail`."""

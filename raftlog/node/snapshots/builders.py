@@ -175,7 +175,7 @@ async def _run_unless_overtaken(overtaken: asyncio.Event, work: Coroutine[Any, A
 def _difference(manifest: Manifest, newest: Manifest | None, point: StatePoint) -> str:
     start = "the beginning" if newest is None else str(newest)
     return (
-        f"THE LOG LEADS TO ANOTHER STATE than this node's: replayed from {start}, results up to "
+        f"THE LOG LEADS TO ANOTHER STATE than this node's: replayed from {start}, results and writes up to "
         f"{point.meta.last} have the digest {manifest.digest:016x}, here it is {point.digest:016x}. The "
         "state machine is not deterministic (it may depend on the order of hashes), or memory or disk has "
         "changed something. The new snapshot is not used. See whether the nodes' digests differ (raftlog "

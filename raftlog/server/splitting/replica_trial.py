@@ -15,6 +15,7 @@ import msgspec
 
 from raftlog.admin.values import TrialRecord
 from raftlog.checks.shadow_shards import ShadowShards
+from raftlog.core.digests import have_same_results
 from raftlog.core.entry import Entry
 from raftlog.core.ids import GroupId, Index, Micros
 from raftlog.machine.dividing.children import ChildState, Division
@@ -251,7 +252,11 @@ class ReplicaTrial:
             shadow.whole.apply(self._entries.popleft())
             # A command that also fails in the replica leaves the digests equal.
             (index, digest), fault = self._expected, shadow.coverage.last_fault
-            if fault and shadow.whole.applied.index == index and shadow.whole.digest != digest:
+            if (
+                fault
+                and shadow.whole.applied.index == index
+                and not have_same_results(shadow.whole.digest, digest)
+            ):
                 raise RuntimeError(
                     f"the copy has other results than the replica, after a command raised {fault}"
                 )

@@ -4,6 +4,7 @@ import pytest
 
 from jepsen_like.sim.machines.journals import Journals
 from raftlog.core.deployment import MARK, Marked, Record, Switch, encode_record
+from raftlog.core.digests import have_same_results
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import OtherCode, ReplayDiffers
 from raftlog.machine.calls import encode_call
@@ -50,7 +51,7 @@ def test_a_record_stops_a_replay_whose_state_differs(monkeypatch):
     lived.apply(record)
     monkeypatch.setitem(ENVIRONMENT, "tax", 7)
     feed(replayed, log.entries[:-1])
-    assert replayed.digest == lived.gate.marked.results, "no result shows the difference"
+    assert have_same_results(replayed.digest, lived.gate.marked.results), "no result shows the difference"
     with pytest.raises(ReplayDiffers):
         replayed.apply(record)
     replayed.gate.checks_digests_after = record.index
