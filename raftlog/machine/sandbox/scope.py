@@ -206,7 +206,7 @@ def is_users(frame: FrameType, user_modules: frozenset[str]) -> bool:
 
 def is_bystander(frame: FrameType) -> bool:
     """Return whether a frame runs code whose own reads do not reach the state, such as an import or logging."""
-    return _role_of(frame.f_globals, ()) in (_Role.OWN, _Role.OBSERVER, _Role.LOCAL)
+    return _role_of(frame.f_globals, frozenset()) in (_Role.OWN, _Role.OBSERVER, _Role.LOCAL)
 
 
 def package_of(frame: FrameType) -> str:
