@@ -67,7 +67,8 @@ def test_the_state_survives_crashes_a_join_a_deployment_and_a_restore(tmp_path):
         place_and_compare([*addresses.values()], fee=1)
         succeed("archive", *addresses.values(), "--to", archive, "--once")
 
-        (tmp_path / "shop.py").write_text(source.replace("FEE = 1", "FEE = 20"))
+        approved = source.replace("@command\n", "@command(revision=2)\n")
+        (tmp_path / "shop.py").write_text(approved.replace("FEE = 1", "FEE = 20"))
         for name, node in nodes.items():
             node.process.kill()  # so that the old code must replay
             node.end()
