@@ -55,8 +55,9 @@ class _Type(ctypes.Structure):
     """`PyTypeObject`, after the header that all objects have."""
 
     _fields_: ClassVar[Any] = (
-        ("_first", ctypes.c_void_p * 19), ("flags", ctypes.c_ulong), ("_second", ctypes.c_void_p * 17),
-        ("new", ctypes.c_void_p), ("_third", ctypes.c_void_p * 10), ("vectorcall", ctypes.c_void_p),
+        ("_first", ctypes.c_void_p * 19), ("flags", ctypes.c_ulong), ("_second", ctypes.c_void_p * 11),
+        ("members", ctypes.c_void_p), ("_third", ctypes.c_void_p * 5), ("new", ctypes.c_void_p),
+        ("_fourth", ctypes.c_void_p * 10), ("vectorcall", ctypes.c_void_p),
     )  # fmt: skip
 
 
@@ -152,7 +153,8 @@ def override(cls: type, name: str, wrap: Wrap) -> Callable[..., Any]:
         RuntimeError: this Python lays the class out in an unknown way. Nothing was changed.
     """
     fields, original = _Type.from_address(_address_of(cls) + object.__basicsize__), vars(cls)[name]
-    if fields.flags != cls.__flags__:
+    members = _address_of(gc.get_referents(vars(cls))[0])
+    if fields.flags != cls.__flags__ or fields.members not in (None, members):
         raise _unsupported(f"{cls.__name__}.{name}")
     if name == "__new__":  # the original would call the replacement
         in_c = ctypes.PYFUNCTYPE(*[ctypes.py_object] * 4)(fields.new)
@@ -161,12 +163,15 @@ def override(cls: type, name: str, wrap: Wrap) -> Callable[..., Any]:
             return in_c(cls, args, kwargs)
 
     def assign(member: Any) -> None:
-        is_immutable = fields.flags & _IMMUTABLE
-        fields.flags &= ~_IMMUTABLE
+        # From Python 3.12 on, a built-in class has its members elsewhere, and an assignment would miss them.
+        is_immutable, before = fields.flags & _IMMUTABLE, fields.members
+        fields.flags, fields.members = fields.flags & ~_IMMUTABLE, members
         try:
             type.__setattr__(cls, name, member)
         finally:
-            fields.flags |= is_immutable
+            fields.flags, fields.members = fields.flags | is_immutable, before
+        if vars(cls)[name] is not member:
+            raise _unsupported(f"{cls.__name__}.{name}")
 
     _keep_forever(vars(cls)[name])  # specialized bytecode may refer to it
     replacement = wrap(original)
