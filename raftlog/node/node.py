@@ -648,6 +648,11 @@ class Node:
         """Return whether this node has a replica of the group whose events can be trusted."""
         return group in self._replicas and self._replicas[group].state.may.serve_events
 
+    @property
+    def why_hidden(self) -> str:
+        """Why the first fenced or disputed replica is hidden from clients, or ""."""
+        return next(filter(None, (replica.state.why_hidden for replica in self._replicas.values())), "")
+
     def is_fenced_or_gone(self, group: GroupId) -> bool:
         """Return whether this node's replica of the group is fenced or no longer exists."""
         return group not in self._replicas or not self._replicas[group].state.may.share

@@ -287,6 +287,8 @@ class NodeRunner:
             reason = "its changed class is being checked" if self._pending_checks else "no leader is known"
             if self.node is not None and self.node.hash_seeds.awaits_restart:
                 reason = AWAITS_RESTART
+            elif self.node is not None and (hidden := self.node.why_hidden):
+                reason = hidden
             self._context.log("serving" if serving else f"not serving: {reason}")
 
     def _set_ready(self, is_ready: bool) -> None:

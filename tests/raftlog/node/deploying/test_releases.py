@@ -768,12 +768,15 @@ async def test_a_busy_new_leader_does_not_impose_what_it_has_computed_as_a_follo
 
     async with client_of(world, "buyer", deadline=30) as client:
         loading = asyncio.create_task(load(client))
-        await asyncio.sleep(0.05)
-        assert await client.call(Shop.place, 1) == 1
-        await leader.stop()
-        await until(lambda: node_of(odd).status().role == "leader", 10)
-        await asyncio.sleep(0.3)
-        loading.cancel()
+        try:
+            await asyncio.sleep(0.05)
+            assert await client.call(Shop.place, 1) == 1
+            await leader.crash()  # while it stopped, its digests would overrule the next leader at once
+            await until(lambda: node_of(odd).status().role == "leader", 10)
+            await asyncio.sleep(0.3)
+        finally:
+            loading.cancel()  # with a closed client, the loop would never yield
+    node_of(other).replica(0).raft.allow_leading(True, "", world.clock.monotonic())
     await start(leader, 1, money=leader.name)
     await asyncio.sleep(15)
     served = await totals(world)

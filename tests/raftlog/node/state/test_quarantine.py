@@ -33,6 +33,7 @@ from tests.support.cluster import (
     value,
     wait_for_leader,
 )
+from tests.support.polling import until
 from tests.support.scenarios import simulated
 
 
@@ -182,6 +183,7 @@ async def test_state_in_doubt_is_rebuilt_without_a_quorum(world: SimulatedCluste
     make_counters_fail(wrong)
     async with asyncio.timeout(30):
         assert await add_until_done(world, "unlucky") == 2, "the first attempt counted, too"
+    await until(lambda: others[1].node is not None and others[1].node.serving)
     for host in (wrong, others[1]):
         assert value(await read_counter(host, Level.LINEARIZABLE)) == 2
 

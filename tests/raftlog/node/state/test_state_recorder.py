@@ -8,7 +8,7 @@ import pytest
 
 from raftlog import Machine, command, query
 from raftlog.core.ids import META_GROUP
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, DIGESTS_WRITES
 from raftlog.machine.applying.state_parts import digest_attributes
 from raftlog.machine.calls import decode_result, encode_call
 from raftlog.node.state.state_recorder import SMALL_STATE
@@ -33,7 +33,7 @@ def test_a_state_that_was_not_digested_at_once_is_digested_later_or_at_the_exit(
         assert await totals_served(world, 2) == set()
         assert "now leaves another state" in warnings_of(world.hosts[0])
 
-    run_cluster(scenario, machine=Till, nodes=1)
+    run_cluster(scenario, machine=Till, nodes=1, level=DIGESTS_WRITES - 1)  # so that only the state differs
 
 
 @cluster_test(machine=Till, nodes=1)
