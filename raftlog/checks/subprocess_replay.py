@@ -265,6 +265,8 @@ class ReplayProcess:
                 return Defect(
                     "determinism", f"{effects} differ {where}: {audit.causes.find(index, advice=advice)}"
                 )
+            case None:
+                pass
         if not begins_with and (defect := self._check_import_time_values(log, trace)):
             return defect
         return None if slow is None else self._slowest(log, trace.steps, slow)

@@ -247,7 +247,7 @@ class Context:
 
     @property
     def random(self) -> Random:
-        """A random generator that produces the same values on all replicas. For values that nobody can guess, use `secrets`.
+        """A random generator that produces the same values on all replicas. Unlike `secrets`, it can be guessed.
 
         The seed is the command's identity and log time. The identity alone would repeat the keys in a state that
         came from another cluster, such as after a restore.

@@ -19,6 +19,8 @@ import tempfile
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from itertools import islice
+from traceback import walk_stack
 from types import CodeType, FrameType, ModuleType
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -76,7 +78,7 @@ def run_watched(work: Callable[[], T]) -> T:
     findings: list[str] = []
 
     def on_read(read: HostRead) -> None:
-        if not findings and find_caller(read.caller, frozenset()) is not None:
+        if not findings and _is_for_user(read.caller):
             findings.append(_describe(read))
 
     gc_was_enabled = gc.isenabled()
@@ -213,6 +215,12 @@ def _caller_uses_node_locale(caller: FrameType) -> bool:
     while frame is not None and not is_user_code(frame):
         frame = frame.f_back
     return frame is not None and _file_uses_node_locale(frame.f_code.co_filename)
+
+
+def _is_for_user(caller: FrameType) -> bool:
+    """Return whether a call is part of the user's work, unlike those of an import or of logging."""
+    modules = (frame.f_globals.get("__name__", "") for frame, _ in walk_stack(caller) if is_user_code(frame))
+    return find_caller(caller, frozenset(islice(modules, 1))) is not None
 
 
 def _describe(read: HostRead) -> str:

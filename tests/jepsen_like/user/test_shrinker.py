@@ -18,17 +18,13 @@ SHORT: dict[str, Any] = {"span": "3s", "faults": (), "another_process": False}
 
 
 class Numbered(Machine):
-    """Each replica gets another number. Replaying the log never shows it, since the answers are those of one node."""
+    """Each replica gets another number."""
 
     MADE = count()
-    number: int = 0
-
-    def __init__(self) -> None:
-        self.number = next(self.MADE)
 
     @command
     def which(self) -> int:
-        return self.number % 3
+        return next(self.MADE) % 3
 
 
 async def ask_which(client: SimulatedClient, random: Random) -> None:

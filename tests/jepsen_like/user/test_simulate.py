@@ -3,7 +3,6 @@
 import asyncio
 import random as chance
 import re
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
@@ -75,8 +74,8 @@ class Careless(m.Counter):
     """Does in commands and queries what only clients may do."""
 
     @query
-    def now(self) -> int:
-        return int(time.time())
+    def lot(self) -> int:
+        return chance.randrange(3)  # noqa: TID251 - what one must not do
 
     @command
     def send(self, letter: str) -> None:
@@ -97,7 +96,7 @@ async def expect_less(client: SimulatedClient, random: Random) -> None:
     [
         (m.Undeclared, repeat(m.Undeclared.add, 5), r"fault: Undeclared\.add\(5\) .* raised KeyError: 5, in Undecl"),
         (m.WritesWhenAsked, repeat(m.WritesWhenAsked.read), "query: WritesWhenAsked.read is a query and changed the"),
-        (Careless, repeat(Careless.now), r"sealed: .*Careless\.now \("),
+        (Careless, repeat(Careless.lot), r"sealed: .*Careless\.lot \("),
         (m.Counter, draw_lots, rf"sealed: .*draw_lots \({__file__}:"),
         (m.Counter, expect_less, rf"workload: c\d: AssertionError: four is too much, in expect_less \({__file__}:"),
     ],
@@ -111,7 +110,7 @@ def test_errors_of_the_users_code_are_reported_with_their_line(
 @pytest.mark.medium
 def test_a_command_that_writes_a_file_is_reported_and_writes_nothing(tmp_path: Path) -> None:
     message = failure_message(Careless, repeat(Careless.send, f"{tmp_path}/letter"))
-    assert "uses pathlib.Path.write_text(): every node does that by itself" in message
+    assert "uses pathlib.Path.write_text(): a command must not change a file" in message
     assert not any(tmp_path.iterdir())
 
 

@@ -2,7 +2,7 @@
 
 from datetime import UTC, datetime
 from pathlib import Path
-from random import SystemRandom
+from random import Random, SystemRandom
 
 import msgspec
 import pytest
@@ -45,13 +45,16 @@ def test_other_changes_pass(name: str, drawn: bool, tmp_path: Path) -> None:
     check_upgrade(before.Shop, after.Shop, None if drawn else calls)
 
 
+OWN_GENERATOR = Random(0)
+
+
 class OldDice(Machine):
     rolls: int = 0
 
     @command
     def roll(self, sides: int) -> int:
         self.rolls += 1
-        return SystemRandom().getrandbits(60)
+        return OWN_GENERATOR.getrandbits(60)
 
     @query
     def guess(self) -> int:

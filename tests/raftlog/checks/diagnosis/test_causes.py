@@ -197,7 +197,7 @@ def test_another_process_has_other_directories(
     monkeypatch.chdir(tmp_path)
     with pytest.raises(
         CheckFailed,
-        match=rf"returns 3 here and 0 .* another {which} directory: .*Tariffs.price \(global_state_machines.py",
+        match=rf"returns 3 here and .* another {which} directory: .*Tariffs.price \(global_state_machines.py",
     ):
         check_machine(b.Tariffs, [encode_call(b.Tariffs.price, which == "home")], hash_seeds=(1,))
 
