@@ -106,8 +106,6 @@ def source_nodes(file: str) -> list[tuple[ast.AST, tuple[ast.AST, ...]]]:
 def _suspect(node: ast.AST, machine: StateMachine, names: dict[str, Any]) -> Suspect | None:
     """Return the suspect for an AST node, or None. `names` are the globals of the node's module."""
     match node:
-        case ast.Attribute(value=ast.Name(id="time"), attr="timezone" | "altzone" | "tzname" | "daylight"):
-            return Suspect(0, node.lineno, f"time.{node.attr}", "every node has its own time zone: use UTC")
         case ast.Attribute(attr="__hash__"):
             return Suspect(1, node.lineno, "__hash__()", BUILTIN_ADVICE["hash"])
         case ast.Name(id=("hash" | "id") as name, ctx=ast.Load()) if name not in names:

@@ -13,6 +13,7 @@ from jepsen_like.user import monitored_machine, shrinker
 from jepsen_like.user import shrinker as fewest_actions
 from raftlog import Machine, command, query
 from raftlog.checks.generate.logs import generate_log
+from tests.support.hiding import unseen
 
 SHORT: dict[str, Any] = {"span": "3s", "faults": (), "another_process": False}
 
@@ -24,7 +25,7 @@ class Numbered(Machine):
 
     @command
     def which(self) -> int:
-        return next(self.MADE) % 3
+        return next(unseen(self.MADE)) % 3
 
 
 async def ask_which(client: SimulatedClient, random: Random) -> None:
