@@ -24,6 +24,7 @@ from raftlog.core.ready import (
     Unfenced,
 )
 from raftlog.transport.peer.connection_log import OnEvent
+from raftlog.util.first_run import observer
 from raftlog.util.log_events import LogEvent
 
 
@@ -85,15 +86,23 @@ def log_event(event: Event, group: GroupId, on_event: OnEvent) -> None:
                 "nodes copy the leader's state; test the class with raftlog.check_machine"
             )
             on_event(text, {"group": group, "index": event.at})
+            _warn_developer(text)
         case Fenced():
             text = (
                 f"fenced: {event.reason}; this replica serves no queries, and fetches its state from a peer"
             )
             on_event(text, {"group": group, "kind": LogEvent.FENCED})
+            _warn_developer(f"a node is fenced: {event.reason}; test the class with raftlog.check_machine")
         case ReleaseOutdated():
             on_event(f"takes no further entries: {event.reason}", {"group": group, "index": event.at})
         case Unfenced():
             on_event("has the state of a quorum again: no longer fenced", {"group": group, "index": event.at})
+
+
+def _warn_developer(text: str) -> None:
+    """Show a warning in the terminal of a local cluster, where the nodes' logs do not appear."""
+    if observer.show is not None:
+        observer.show(f"warning: {text}\n")
 
 
 def _names(membership: Membership, nodes: Sequence[NodeId]) -> str:

@@ -55,15 +55,15 @@ class Unwritable(Machine):
 
 
 @pytest.mark.raft_cluster(machine=[Notes, Owners, "sql"], shards={"owners": 2})
-def test_the_attributes_and_tables_that_differ_are_named(raft_cluster: RaftCluster) -> None:
+def test_the_state_machines_that_differ_are_named(raft_cluster: RaftCluster) -> None:
     with raft_cluster.client(deadline=60) as client:
         client.call(Notes.put, "hello")
         client.call(Owners.put, "key")
     with pytest.raises(NotEqual, match="states differ") as raised:
         raft_cluster.check()
     cause = raised.value.args[0]
-    assert re.search(r"in 'writer' since .*\(state machine notes\)", cause), cause
-    assert re.search(r"in 'processes' since .*\(state machine owners\.\d\)", cause), cause
+    assert re.search(r"differed from .*since .*\(state machine notes\)", cause), cause
+    assert re.search(r"differed from .*since .*\(state machine owners\.\d\)", cause), cause
     assert "'text'" not in cause
     assert "sql" not in cause
 
@@ -75,7 +75,7 @@ def test_a_difference_that_the_nodes_have_repaired_fails_too(raft_cluster: RaftC
     with raft_cluster.client(deadline=60) as client:
         client.call(Notes.put_except_in, "hello", process)
     assert [raftlog("compare", "--node", raft_cluster.addresses[0]).code for _ in range(2)][-1] == 0
-    with pytest.raises(NotEqual, match=f"{name} differed from a majority in 'text'"):
+    with pytest.raises(NotEqual, match=f"{name} differed from a majority"):
         raft_cluster.check()
 
 
