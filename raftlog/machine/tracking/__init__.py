@@ -8,7 +8,7 @@
 - `commit`: checks what a command has written, and adopts its new values.
 - `trackers`, `container_trackers`, `record_trackers`: what a commit does for each annotated type.
 - `tracker_builder`: derives those trackers from an annotation.
-- `write_digest`, `places`: hash what each commit has changed, so that replicas can be compared.
+- `write_digest`: hashes what each commit has changed, so that replicas can be compared.
 - `value_tree`: walks and copies values by their classes.
 - `new_values`, `object_image`, `tripwires`: let a savepoint restore the new values, which log no writes yet.
 """

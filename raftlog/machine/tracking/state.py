@@ -299,11 +299,9 @@ class TrackedState:
                 commit, members = self._check(machine), self._read(machine)
         if self._written is not None:
             self._raise_versions(self._written, members, commit)
-        if (digest := self._digest) is not None and (before := self._members) is not None:
-            if ordinal is None:
-                digest.skip_commit(members, before, self.nodes)
-            else:
-                digest.add_commit(ordinal, members, before, self.nodes)
+        if self._digest is not None and ordinal is not None and self._members is not None:
+            own = None if commit is self._plain_commit else commit
+            self._digest.add_commit(ordinal, members, self._members, self.nodes, own)
         if commit.gone or commit.stale_orders:
             commit.finish()
         self.log.writes.clear()
@@ -429,10 +427,11 @@ class TrackedState:
         if level < DIGESTS_WRITES:
             self._digest = None
         elif self._digest is None and self.is_managed:
-            self._digest = WriteDigest([name for name in self.plan.hints if name not in self.plan.ready_made])
-            if self._members is not None:
-                self.settle(machine)
-                self._digest.follow(self._members)
+            names, ready_made = self.plan.hints, self.plan.ready_made
+            foreign = {
+                tracker for name in ready_made & names.keys() for tracker in self._nested_trackers[name]
+            }
+            self._digest = WriteDigest([name for name in names if name not in ready_made], foreign)
         if (store := getattr(machine, "_raftlog_store", None)) is not None:
             store.set_level(machine, level)
 
@@ -442,8 +441,6 @@ class TrackedState:
         if self._members is not None:
             self.log.close()
             self._start_afresh()
-            if self._digest is not None:
-                self._digest.follow({})
 
     def settle(self, machine: Any) -> None:
         """Adopt what has been assigned outside any call. A value that no snapshot can hold stays, but unchecked."""
@@ -494,8 +491,6 @@ class TrackedState:
             running.state = outer
         self.log.writes.clear()
         self._members = self._read(machine).copy()
-        if self._digest is not None:
-            self._digest.follow(self._members)
         self._versions.update({name: self._versions.get(name, 0) + 1 for name in self.plan.hints})
 
     def _adopt_initial(self, name: str, value: Any, commit: Commit, *, is_strict: bool) -> Any:

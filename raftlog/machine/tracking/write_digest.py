@@ -1,49 +1,51 @@
 """`WriteDigest`: a hash of what the commands of an entry have changed, for the running digest.
 
 The hash is stored, so **no release may change what follows**. It is the sum, modulo 2**64, of the XXH3 hashes of these
-MessagePack arrays. Each begins with the command's ordinal and a path of an attribute, keys, indexes and fields:
+MessagePack arrays. Each begins with the command's ordinal and a *label* of the node that has changed:
 
 | Array | For |
 | --- | --- |
-| `[ordinal, *path, value]` | an attribute, field, key or index that has another value after the command |
-| `[[ordinal, *path]]` | a key that is gone |
-| `[[ordinal, *path], item]` | each item that a set or list has gained. The hash is subtracted for a lost item |
-| `[[ordinal, *path], length, items]` | a list whose items have shifted, with the items beyond its former length |
+| `[ordinal, name, value]` | an attribute that has another value after the command |
+| `[ordinal, label, step, value]` | a field, key or index that has another value |
+| `[[ordinal, label, key]]` | a key that is gone |
+| `[[ordinal, label], item]` | each item that a set or list has gained. The hash is subtracted for a lost item |
+| `[[ordinal, label], length, items]` | a list whose items have shifted, with the items beyond its former length |
 | `[table, sum of its row hashes]` | each table that has rows, once for the entry |
 
+The label of an attribute's value is the attribute's name. Any other container has its length, and any other
+object the array of its fields, with nil for those that are neither simple nor a UUID. So a write to one of two similar
+nodes looks like a write to the other. Exact paths would need a parent for each node, and half as much memory again.
+
 Values and keys are in the form of `canonical`; in a lost item, the nodes that the command has written are nil. A
-container or object that is assigned counts with its whole content, and the writes within it do not count. Only net
-changes count, and their order does not: a loop over a set may write in another order on each node. For the same reason
-the order of a dict is not covered, nor the index of an insertion.
+container or object that is assigned counts with its whole content, and the writes to a removed node do not count. Only
+net changes count, and their order does not: a loop over a set may write in another order on each node. For the same
+reason the order of a dict is not covered, nor the index of an insertion.
 """
 
 from collections import deque
 from collections.abc import Container, Iterable, Mapping, Sequence
-from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from enum import Enum
 from itertools import islice, repeat
 from typing import Any, Final
+from uuid import UUID
 
 import msgspec
 from sortedcontainers import SortedList
 from xxhash import xxh3_64_intdigest
 
 from raftlog.machine.tracking.adoption import StoredNodes
-from raftlog.machine.tracking.containers import stored_member
-from raftlog.machine.tracking.places import Places
+from raftlog.machine.tracking.commit import Commit
+from raftlog.machine.tracking.containers import Tracked
 from raftlog.machine.tracking.trackers import NO_ENCODING
 from raftlog.machine.tracking.undo_log import ABSENT, Write
-from raftlog.machine.tracking.value_tree import form_of
+from raftlog.machine.tracking.value_tree import form_of, nodes_in
 
 _SIMPLE: Final = frozenset((int, str, bytes, bool, type(None)))
 """The classes whose values are their own canonical form, and are equal only if their encodings are."""
 _are_simple: Final = _SIMPLE.issuperset
 _encode: Final = msgspec.msgpack.Encoder().encode
 _get: Final = dict.get
-
-Assignment = tuple[Any, Any, Any, Any]
-"""A node, or None for the instance; a step within the node; the old value; the new value. Values may be `ABSENT`."""
 
 
 class WriteDigest:
@@ -52,21 +54,14 @@ class WriteDigest:
     Invariant: nothing depends on the identity of an immutable value, which differs after a restore.
     """
 
-    __slots__ = ("_added", "_names", "_places", "_subtracted")
+    __slots__ = ("_added", "_foreign", "_names", "_subtracted")
 
-    def __init__(self, names: Sequence[str]) -> None:
-        """Cover the attributes with these names."""
+    def __init__(self, names: Sequence[str], foreign: Container[Any]) -> None:
+        """Cover the attributes with these names. `foreign` has the trackers of all values in the other attributes."""
         self._names = names
-        self._places = Places(canonical)
+        self._foreign = foreign
         self._added: list[tuple[Any, ...]] = []
         self._subtracted: list[tuple[Any, ...]] = []
-
-    def follow(self, members: Mapping[str, Any]) -> None:
-        """Find the nodes of a state that was adopted as a whole."""
-        self._places = Places(canonical)
-        for name in self._names:
-            with suppress(RecursionError):  # no snapshot can hold such a value either
-                self._places.add_all([members.get(name)], [None], [name])
 
     def add_state(self, members: Mapping[str, Any]) -> None:
         """Count each attribute as assigned, as after a migration."""
@@ -80,88 +75,93 @@ class WriteDigest:
         return total % (1 << 64)
 
     def add_commit(
-        self, ordinal: int, members: Mapping[str, Any], before: Mapping[str, Any], nodes: StoredNodes
+        self,
+        ordinal: int,
+        members: Mapping[str, Any],
+        before: Mapping[str, Any],
+        nodes: StoredNodes,
+        commit: Commit | None,
     ) -> None:
-        """Add the commit of a command, whose values are adopted. Most store a few simple values, which is quick."""
-        added, assignments, writes = self._added, [], nodes.log.writes
+        """Add a command whose values are adopted. Most store a few simple values, and have no `commit` of their own."""
+        added, writes = self._added, nodes.log.writes
+        first = writes[0][1] if writes else ABSENT
+        label = None
         for name in self._names:
             if (new := members.get(name)) is not (old := before.get(name)):
                 if (cls := type(new)) is not type(old) or cls not in _SIMPLE:
-                    assignments.append((None, name, old, new))
+                    self._add_assignment((ordinal, name), old, new)
                 elif new != old:
                     added.append((ordinal, name, new))
-        if assignments or len(writes) > 1:
-            return self._add_changes(ordinal, assignments, nodes)
-        places = self._places
-        if not writes or (key := id(node := (write := writes[0])[1])) not in places.steps:
-            return None
-        if isinstance(node, dict) and type(step := write[2]) in _SIMPLE:
-            old, new = write[3], _get(node, step, ABSENT)
-        elif key in nodes.objects and len(changes := _field_changes(node, write, nodes)) == 1:
-            _, step, old, new = changes[0]
-        else:
-            return self._add_changes(ordinal, assignments, nodes)
-        if (cls := type(new)) not in _SIMPLE or (cls is not type(old) and old is not ABSENT):
-            return self._add_changes(ordinal, assignments, nodes)
-        if old is ABSENT or new != old:
-            if places.parents[key] is None:
-                added.append((ordinal, places.steps[key], step, new))
-            else:
-                added.append((ordinal, *places.path_of(node), step, new))
-        return None
-
-    def skip_commit(self, members: Mapping[str, Any], before: Mapping[str, Any], nodes: StoredNodes) -> None:
-        """Follow the nodes through a commit of changes that no command has made, and add nothing."""
-        added, subtracted = len(self._added), len(self._subtracted)
-        self.add_commit(0, members, before, nodes)
-        del self._added[added:], self._subtracted[subtracted:]
-
-    def _add_changes(self, ordinal: int, assignments: list[Assignment], nodes: StoredNodes) -> None:
-        places, added = self._places, self._added
+            elif new is first:
+                label = name
+        if not writes:
+            return
+        if label and commit is None and len(writes) == 1 and isinstance(first, dict):
+            key, old = writes[0][2:4]
+            new = _get(first, key, ABSENT)
+            if type(key) in _SIMPLE and type(new) in _SIMPLE and (old is ABSENT or type(old) is type(new)):
+                if old is ABSENT or new != old:
+                    added.append((ordinal, label, key, new))
+                return
+        # The log also has what the commit has done to adopt new nodes.
         written: dict[int, list[Write]] = {}
-        for write in nodes.log.writes:
-            if (key := id(write[1])) in places.steps:
-                written.setdefault(key, []).append(write)
-        # Sum up the writes to each node.
-        collections: list[_ItemChanges] = []
-        for key, writes in written.items():
-            node = writes[0][1]
-            if isinstance(node, dict):
-                olds = {write[2]: write[3] for write in reversed(writes)}
-                assignments += [(node, step, old, _get(node, step, ABSENT)) for step, old in olds.items()]
-            elif key in nodes.objects:
-                assignments += _field_changes(node, writes[0], nodes)
-            elif isinstance(node, list | deque) and all(len(write[3]) == len(write[4]) for write in writes):
-                assignments += _replaced_items(node, writes)
-            elif isinstance(node, list | deque | set | SortedList):
-                collections.append(_ItemChanges(node, writes))
-        # A node that keeps its place now is one that the command has neither moved nor removed.
-        had_nodes = [old is not new and places.remove(old) for _, _, old, new in assignments]
-        for changes in collections:
-            changes.leave(places)
-        stayed = {*filter(places.steps.__contains__, written), id(None)}
-        for (node, step, old, new), had_node in zip(assignments, had_nodes, strict=True):
-            if id(node) not in stayed:
-                continue
-            if old is new:
-                if id(new) in places.steps and isinstance(
-                    node, dict
-                ):  # an equal key may have replaced its key
-                    places.steps[id(new)] = _stored_key(node, step)
-                continue
-            path = (ordinal, step) if node is None else (ordinal, *places.path_of(node), canonical(step))
-            if new is ABSENT:
-                added.append((path,))
-                continue
-            if has_node := places.add(new, node, step):
-                places.steps[id(new)] = _stored_key(node, step) if isinstance(node, dict) else step
+        for write in writes:
+            if commit is None or id(write[1]) in commit.changes:
+                written.setdefault(id(write[1]), []).append(write)
+        for key, own in written.items():
+            if commit is None or key not in commit.gone:
+                self._add_node(ordinal, own, members, nodes, written)
+
+    def _add_node(
+        self,
+        ordinal: int,
+        writes: Sequence[Write],
+        members: Mapping[str, Any],
+        nodes: StoredNodes,
+        written: Container[int],
+    ) -> None:
+        """Add the net change of one node, given its writes."""
+        node = writes[0][1]
+        if isinstance(node, Tracked):
+            tracker = node._tracker
+        elif id(node) in nodes.objects:
+            tracker = nodes.tracker_of(node)
+        else:
+            return
+        label: Any = None
+        for name in self._names:
+            if members.get(name) is node:
+                label = name
+        if label is None and (not tracker.is_exclusive or tracker in self._foreign):
+            return
+        steps: Iterable[tuple[Any, Any, Any]]
+        if not isinstance(node, Tracked):
+            fields = tracker.read(node)
+            label = label or (fields if _are_simple(map(type, fields)) else [*map(_in_label, fields)])
+            steps = zip(tracker.names, writes[0][2], fields)  # noqa: B905 - a keyword is slow
+        elif isinstance(node, dict):
+            olds = {write[2]: write[3] for write in reversed(writes)}
+            steps = [(canonical(key), old, _get(node, key, ABSENT)) for key, old in olds.items()]
+        elif isinstance(node, list | deque) and all(len(write[3]) == len(write[4]) for write in writes):
+            steps = _replaced_items(node, writes)
+        else:
+            self._add_items((ordinal, label or len(node)), _ItemChanges(node, writes), written)  # type: ignore[arg-type]
+            return
+        label = len(node) if label is None else label
+        for step, old, new in steps:
+            if old is not new:
+                self._add_assignment((ordinal, label, step), old, new)
+
+    def _add_assignment(self, place: tuple[Any, ...], old: Any, new: Any) -> None:
+        if (cls := type(new)) in _SIMPLE and cls is type(old):
+            if new != old:
+                self._added.append((*place, new))
+        elif new is ABSENT:
+            self._added.append((place,))
+        else:
             value = canonical(new)
-            if has_node or had_node or old is ABSENT or _differ(canonical(old), value):
-                added.append((*path, value))
-        for changes in collections:
-            if id(changes.node) in stayed:
-                changes.enter(places)
-                self._add_items((ordinal, *places.path_of(changes.node)), changes, written)
+            if old is ABSENT or _has_node(old) or _has_node(new) or _differ(canonical(old), value):
+                self._added.append((*place, value))
 
     def _add_items(self, path: tuple[Any, ...], changes: "_ItemChanges", written: Container[int]) -> None:
         if changes.tail is not None:
@@ -177,15 +177,13 @@ class WriteDigest:
 class _ItemChanges:
     """The items that a command has added to a set, or to a list whose length has changed, and those it has removed."""
 
-    __slots__ = ("_counts", "_indexes", "_items", "node", "tail")
+    __slots__ = ("_counts", "_items", "node", "tail")
 
     def __init__(self, node: Any, writes: Sequence[Write]) -> None:
         self.node = node
         self.tail: list[Any] | None = None
         """The items of a list or deque beyond its former length."""
         self._items: dict[int, Any] = {}
-        self._indexes: dict[int, int] = {}
-        """The index at which each item was added to a list, by id."""
         self._counts: dict[int, int] = {}
         """The net additions of each item, by id. Equal items may have several ids, whose hashes then cancel."""
         if isinstance(node, set):
@@ -195,11 +193,10 @@ class _ItemChanges:
             for write in writes:
                 self._count(write[2] if len(write) == 3 else (write[2],), 1 if len(write) == 4 else -1)
         else:
-            for _, _, start, old, new, _ in writes:
+            for _, _, _, old, new, _ in writes:
                 if old is not new:
                     self._count(old, -1)
                     self._count(new, 1)
-                    self._indexes.update(zip(map(id, new), range(start, start + len(new)), strict=True))
             self.tail = list(islice(reversed(node), max(0, len(node) - writes[0][5])))[::-1]
 
     def _count(self, items: Iterable[Any], step: int) -> None:
@@ -207,48 +204,28 @@ class _ItemChanges:
             self._items[key := id(item)] = item
             self._counts[key] = self._counts.get(key, 0) + step
 
-    def leave(self, places: Places) -> None:
-        for key, count in self._counts.items():
-            if count < 0:
-                places.remove(self._items[key])
-
-    def enter(self, places: Places) -> None:
-        for key, at in self._indexes.items():
-            if self._counts[key] > 0:
-                places.add(self._items[key], self.node, at)
-
     def except_tail(self) -> list[tuple[Any, int]]:
         """Return each item with its net additions to the part of the container before `tail`."""
         self._count(self.tail or (), -1)
         return [(self._items[key], count) for key, count in self._counts.items() if count]
 
 
-def _field_changes(record: Any, first_write: Write, nodes: StoredNodes) -> list[Assignment]:
-    """Return the fields of an object that hold other objects than before a command. Its first write has saved all."""
-    tracker = nodes.tracker_of(record)
-    changes, olds, at = [], first_write[2], 0
-    for new in tracker.read(record):  # twice as fast as a comprehension over `zip`
-        if new is not olds[at]:
-            changes.append((record, tracker.names[at], olds[at], new))
-        at += 1  # noqa: SIM113
-    return changes
-
-
-def _replaced_items(items: Any, writes: Sequence[Write]) -> list[Assignment]:
+def _replaced_items(items: Any, writes: Sequence[Write]) -> list[tuple[int, Any, Any]]:
+    """Return each index that was assigned, with its old and its new item."""
     olds: dict[int, Any] = {}
     for write in reversed(writes):
         olds.update(enumerate(write[3], write[2]))
     if len(olds) == len(items):  # indexing a deque takes linear time
-        return [(items, at, olds[at], new) for at, new in enumerate(items)]
-    return [(items, at, old, items[at]) for at, old in olds.items()]
+        return [(at, olds[at], new) for at, new in enumerate(items)]
+    return [(at, old, items[at]) for at, old in olds.items()]
 
 
-def _stored_key(mapping: Any, key: Any) -> Any:
-    """Return a key as a restored dict has it. A command may have used an equal key, such as 1 for 1.0."""
-    try:
-        return stored_member(dict.keys(mapping), key)
-    except Exception:  # noqa: BLE001 - the user's `__eq__` may expect its own class
-        return key
+def _in_label(field: Any) -> Any:
+    return field if type(field) in _SIMPLE or type(field) is UUID else None
+
+
+def _has_node(value: Any) -> bool:
+    return next(nodes_in(value), None) is not None
 
 
 def canonical(value: Any, skipped: Container[int] = ()) -> Any:

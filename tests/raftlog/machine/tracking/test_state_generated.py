@@ -12,10 +12,8 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import verify_snapshot
 from raftlog.machine.result import Kind
 from raftlog.machine.tracking.containers import Tracked
-from raftlog.machine.tracking.places import Places
 from raftlog.machine.tracking.state import tracked_state
 from raftlog.machine.tracking.value_tree import nodes_in
-from raftlog.machine.tracking.write_digest import canonical
 from tests.raftlog.machine.tracking.generated import changed, describe, generate_attribute
 from tests.raftlog.machine.tracking.support import Rejected
 from tests.support.logs import Log, sessionless, snapshot
@@ -101,14 +99,6 @@ def assert_tracks_exactly_its_nodes(machine, types):
     assert not stored.log.writes
 
 
-def assert_knows_the_paths(machine, types):
-    places, fresh = tracked_state(machine)._digest._places, Places(canonical)
-    fresh.add_all([getattr(machine, name) for name in types], [None] * len(types), types)
-    assert places.steps.keys() == places.parents.keys() == fresh.steps.keys()
-    for node in nodes_in(tuple(getattr(machine, name) for name in types)):
-        assert repr(places.path_of(node)) == repr(fresh.path_of(node))
-
-
 @pytest.mark.parametrize("seed", few(range(300), 8, sample=40))
 def test_a_watched_query_is_outdated_by_every_change_of_its_attribute(seed):
     rng = random.Random(seed)
@@ -168,7 +158,6 @@ def test_every_call_matches_a_reference_and_a_restored_replica_matches_the_origi
             assert contents(machine, types) == contents(reference, types)
             assert_tracks_exactly_its_nodes(machine, types)
         assert restored.digest == original.digest
-        assert_knows_the_paths(original.machine, types)  # the other replica keeps its outdated indexes
         chunks = snapshot(original)
         assert b"".join(snapshot(restored)) == b"".join(chunks)
         if rng.random() < 0.3:

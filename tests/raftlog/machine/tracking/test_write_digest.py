@@ -39,6 +39,13 @@ class Order:
     tags: list[str] = field(default_factory=list)
 
 
+@dataclass
+class Ticket:
+    id: UUID
+    notes: list[str]
+    is_open: bool = True
+
+
 @attrs.define
 class Attrs:
     amount: int = 0
@@ -68,6 +75,7 @@ Shop = machine_with(
     tags=(set[int], lambda: {1, 2}),
     orders=(dict[str, Order], lambda: {"a": Order(), "b": Order()}),
     line=(list[Order], lambda: [Order() for _ in range(200)]),
+    tickets=(list[Ticket], lambda: [Ticket(UUID(int=1), ["x"]), Ticket(UUID(int=2), [])]),
     by_price=(dict[float, Order], lambda: {1.0: Order()}),
     grid=(tuple[list[int], list[int]], lambda: ([], [])),
     objects=(tuple[Attrs, Model, Struct], lambda: (Attrs(), Model(), Struct())),
@@ -105,10 +113,9 @@ WRITES = {
     "model": lambda shop, x: setattr(shop.objects[1], "amount", x + 1),
     "private attribute": lambda shop, x: setattr(shop.objects[1], "_hidden", x + 1),
     "struct": lambda shop, x: setattr(shop.objects[2], "amount", x + 1),
-    "which equal object": lambda shop, x: setattr(shop.orders["ab"[x]], "amount", 1),
-    "which equal item": lambda shop, x: setattr(shop.line[100 + x], "amount", 1),
-    "which equal inner list": lambda shop, x: shop.orders["ab"[x]].tags.append("new"),
-    "which list of a tuple": lambda shop, x: shop.grid[x].append(1),
+    "which object": lambda shop, x: setattr(shop.tickets[x], "is_open", False),
+    "which inner list": lambda shop, x: shop.tickets[x].notes.append("new"),
+    "list in a tuple": lambda shop, x: shop.grid[0].append(x),
     "moved object": lambda shop, x: (
         shop.line.append(shop.orders.pop("a")),
         shop.line[-1].tags.append(str(x)),
@@ -200,7 +207,7 @@ def test_queries_failures_and_removed_objects_do_not_count():
     ],
     ids=["near", "far", "an equal key", "a replaced key"],
 )
-def test_a_path_is_what_a_restore_would_give(move, write):
+def test_a_label_is_what_a_restore_would_give(move, write):
     assert digest_after(move, write) == digest_after(move, "restart", write)
 
 
@@ -314,8 +321,8 @@ def test_the_arrays_that_are_hashed():
     assert digest_writes(node.state) == hash_of(
         [0, "number", 7],
         [[0, "counts", "a"]],
-        [0, "orders", "b", "amount", 2],
-        [[0, "line", 3, "tags"], 1, ["new"]],
+        [0, [2, None], "amount", 2],
+        [[0, 1], 1, ["new"]],
         [0, "orders", "c", ["Order", {"amount": 1, "tags": ["x"]}]],
         [0, "items", 1, 9],
         [[0, "queue"], 2, []],
@@ -361,4 +368,4 @@ def test_the_canonical_forms(value, expected):
 
 def test_the_running_digest():
     steps = (lambda shop, *, write=write: write(shop, 1) for write in WRITES.values())
-    assert f"{digest_after(*steps):016x}" == "c38c855b7f430619"
+    assert f"{digest_after(*steps):016x}" == "3bf194a2e0e7b082"
