@@ -62,7 +62,11 @@ class Sandbox:
 
     def run_commands(self, context: Context, work: Callable[..., R], /, *args: Any) -> R:
         """Run commands or hooks. Their clocks and random values follow the position that `context` has at the time."""
-        return _Commands(self, context).run(work, *args)
+        scope = _Commands(self, context)
+        try:
+            return scope.run(work, *args)
+        finally:
+            scope._frame = None  # it is part of a cycle
 
     def run_queries(
         self, read_clocks: Callable[[], tuple[Micros, Micros]], work: Callable[..., R], /, *args: Any
@@ -140,6 +144,8 @@ class _Commands(Scope, Outside):
     orders_sets = True
     _source: Source
     """The function that is being called."""
+    _frame: FrameType | None = None
+    """The frame that calls `_source`."""
     _stream: str
     """The package of the library that calls `_source`, or "" for the user's code."""
 
@@ -149,8 +155,11 @@ class _Commands(Scope, Outside):
         self.may_change_files = sandbox.keeps_files
 
     def outside_for(self, source: Source, frame: FrameType) -> Outside | None:
+        if frame is self._frame and source is self._source:  # a loop
+            return self
         if (caller := find_caller(frame, self._sandbox.user_modules, source)) is None:
             return None
+        self._frame = frame
         package = package_of(caller)
         self._source, self._stream = source, "" if package in self._sandbox.user_packages else package
         return self
