@@ -6,6 +6,7 @@ on a thread that runs in a *scope*, such as that of a command.
 - `scope`: the running scope, and whose calls it covers.
 - `clocks`, `randomness`, `effects`: the redirected functions, and what they do in a scope.
 - `installation`: redirects them.
+- `model_clocks`: pydantic's comparisons with the present.
 - `sets`: the order of plain copies of stored sets.
 - `calls`: the scopes of commands, queries and plain instances.
 """

@@ -14,6 +14,7 @@ from raftlog.core.versions import SANDBOXES_COMMANDS
 from raftlog.machine.code.fingerprint import always_imported
 from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.sandbox.installation import install
+from raftlog.machine.sandbox.model_clocks import redirect_model_clocks
 from raftlog.machine.sandbox.scope import (
     WRITE_FILE,
     Outside,
@@ -93,6 +94,9 @@ def sandbox_of(machine: type) -> Sandbox | None:
     keeps_files = issubclass(machine, KeepsFiles) and machine.use_scratch_folder.__module__ in users
     if not users:
         return None
+    redirect_model_clocks(
+        value for module in always_imported(machine) for value in list(vars(module).values())
+    )
     if any(map(_stores_sets, classes)):
         order_copies()
         for module, source in always_imported(machine).items():

@@ -113,7 +113,7 @@ def _wait(outside: Outside, original: Original, *args: Any, **kwargs: Any) -> An
 
 
 def redirect_zone_constants() -> None:
-    """Let `time.timezone` and the like describe UTC in a scope. Libraries derive the local zone from these constants."""
+    """Let `time.timezone` and the like describe UTC in a scope. Libraries derive the local zone from them."""
 
     def as_property(name: str, in_utc: object) -> property:
         def read(module: ModuleType) -> object:

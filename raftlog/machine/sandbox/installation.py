@@ -113,9 +113,6 @@ class _Probe(Scope):
 
 def _verify() -> None:
     probe = _Probe()
-    # The calls of this package itself are never redirected.
-    probe.run(eval, "now(), seed(), read_clock(0)", {
-        "now": DATETIME.now, "seed": random.Random, "read_clock": time.clock_gettime,
-    })  # fmt: skip
+    probe.run(lambda: (DATETIME.now(), random.Random(), time.clock_gettime(0)))
     if missing := {"now", "seed", "clock_gettime"} - probe.names:
         raise RuntimeError(f"raftlog cannot redirect {min(missing)} on this Python: use a supported CPython")

@@ -106,6 +106,10 @@ class _Active(threading.local):
 
 active: Final = _Active()
 _RUN: Final = Scope.run.__code__
+_IMPLEMENTATION: Final = frozenset(
+    f"{__package__}.{name}" for name in ("scope", "clocks", "randomness", "effects")
+)
+"""The modules that need the original functions to implement their replacements."""
 
 
 def run_outside(work: Callable[..., R], /, *args: Any) -> R:
@@ -120,7 +124,7 @@ def hook_for(source: Source, original: Callable[..., Any]) -> Callable[..., Any]
         if (scope := active.scope) is None or (frame := sys._getframe().f_back) is None:
             return original(*args, **kwargs)
         outside = None
-        if frame.f_globals.get("__package__") != __package__:
+        if frame.f_globals.get("__name__") not in _IMPLEMENTATION:
             outside = scope.outside_for(source, frame)
             if outside is None and (guard := active.guard) is not None and guard is not scope:
                 outside = guard.outside_for(source, frame)
@@ -177,7 +181,7 @@ def find_caller(
 ) -> FrameType | None:
     """Return the innermost frame outside the standard library, if the call is part of the user's work in this scope.
 
-    `user_modules` define the class. Their packages are the user's, and so are the modules beside those, unless installed.
+    `user_modules` define the class. Their packages are the user's, and so are uninstalled modules beside those.
     """
     if source and source.kind is SourceKind.CLOCK and frame is not None and package_of(frame) in _TIMEOUTS:
         return None
@@ -228,7 +232,11 @@ def _classify(module: str, file: str, user_modules: frozenset[str]) -> _Role:
     ):  # gevent or a tracer may have patched what they call
         return _Role.OBSERVER
     if package in _OWN:
-        if module in (__name__, f"{__package__}.randomness"):  # these run `uuid1` on the caller's behalf
+        if module in (
+            __name__,
+            f"{__package__}.randomness",
+            f"{__package__}.model_clocks",
+        ):  # for their callers
             return _Role.STANDARD
         is_for_user = module.startswith(_FOR_USER) and not module.endswith(".cache_costs")
         return _Role.FOR_USER if is_for_user else _Role.OWN
