@@ -35,7 +35,10 @@ def test_no_combination_shows_a_state_that_is_partial_or_in_doubt():
             standings & {Standing.FENCED, Standing.DISPUTED, Standing.HALTED, Standing.UNVERIFIED}
         )
         assert may.query == may.run_timers == (standings <= {Standing.QUARANTINED, Standing.OLD_FAULT})
-        assert may.save == (standings <= {Standing.QUARANTINED, Standing.OLD_FAULT, Standing.DISPUTED})
+        assert may.save == (
+            standings
+            <= {Standing.QUARANTINED, Standing.OLD_FAULT, Standing.DISPUTED, Standing.OTHER_HASH_SEED}
+        )
         assert may.query <= may.end_reads <= may.inspect <= may.validate <= may.take_calls
         assert may.query <= may.lead <= (may.apply and may.validate and not is_wrong)
         assert may.serve_events is not is_wrong

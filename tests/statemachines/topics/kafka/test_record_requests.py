@@ -293,6 +293,7 @@ async def test_produce_responds_at_its_timeout(world):
         )
         return [part.get("error") for part in answer["topics"][0]["partitions"]]
 
+    await asyncio.sleep(0.1)  # the command version rises after the feature level
     node = own_node_at(world, leader_of(world), 0)
     handle = RecordRequests(Routing(node), ChangeNotifier()).producer_handler()
     await node.call(0, Topics.create, "t", 2, {})
