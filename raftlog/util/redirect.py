@@ -159,8 +159,12 @@ def override(cls: type, name: str, wrap: Wrap) -> Callable[..., Any]:
     if name == "__new__":  # the original would call the replacement
         in_c = ctypes.PYFUNCTYPE(*[ctypes.py_object] * 4)(fields.new)
 
-        def original(cls: type, /, *args: Any, **kwargs: Any) -> Any:
-            return in_c(cls, args, kwargs)
+        def original(subclass: type, /, *args: Any, **kwargs: Any) -> Any:
+            if not issubclass(subclass, cls):  # the C function would corrupt memory
+                raise TypeError(
+                    f"{cls.__name__}.__new__: {subclass.__name__} is not a subtype of {cls.__name__}"
+                )
+            return in_c(subclass, args, kwargs)
 
     def assign(member: Any) -> None:
         # From Python 3.12 on, a built-in class has its members elsewhere, and an assignment would miss them.

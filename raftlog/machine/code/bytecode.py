@@ -2,6 +2,7 @@
 
 import dis
 import marshal
+import sys
 from base64 import decodebytes, encodebytes
 from collections.abc import Iterator
 from contextlib import suppress
@@ -47,6 +48,21 @@ def words_in(module: CodeType) -> list[str]:
     return [
         word for code in _nested(module) for word in (*code.co_names, *code.co_consts) if type(word) is str
     ]
+
+
+def with_ordered_sets(code: CodeType) -> CodeType:
+    """Return code whose set literals have the same order in all processes with one hash seed.
+
+    Python rebuilds a constant set if the process has already interned one of its strings, which can change the order.
+    """
+    constants = list(code.co_consts)
+    for at, each in enumerate(constants):
+        if isinstance(each, CodeType):
+            constants[at] = with_ordered_sets(each)
+        elif type(each) is frozenset and str in map(type, each):
+            members = (sys.intern(member) if type(member) is str else member for member in each)
+            constants[at] = frozenset(sorted(members, key=ascii))
+    return code.replace(co_consts=tuple(constants))
 
 
 def _nested(code: CodeType) -> Iterator[CodeType]:

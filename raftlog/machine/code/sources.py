@@ -84,8 +84,10 @@ class Source(msgspec.Struct, frozen=True, dict=True):
     def compile(self) -> CodeType:
         """Return the module's code. Raises SyntaxError or ImportError."""
         if self.is_text:
-            return compile(self.text, self.file, "exec", dont_inherit=True)
-        return bytecode.decode_bytecode(self.text, self.file)
+            code = compile(self.text, self.file, "exec", dont_inherit=True)
+        else:
+            code = bytecode.decode_bytecode(self.text, self.file)
+        return bytecode.with_ordered_sets(code)
 
     @cached_property
     def _outline(self) -> tuple[list[str], str]:

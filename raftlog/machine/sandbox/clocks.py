@@ -60,6 +60,8 @@ def _asctime(outside: Outside, original: Original, *moment: Any) -> Any:
 
 def _strftime(outside: Outside, original: Original, form: str, /, *moment: Any) -> Any:
     moment = moment or (_utc_time(outside),)
+    if isinstance(fields := moment[0], tuple) and len(fields) == 9 and not getattr(fields, "tm_zone", None):
+        moment = (time.struct_time((*fields, "UTC", 0)), *moment[1:])  # or else `%Z` names the host's zone
     if "%s" in str(form):  # the C library would use the host's zone
         seconds = str(calendar.timegm(moment[0]))
         form = "%%".join(part.replace("%s", seconds) for part in form.split("%%"))

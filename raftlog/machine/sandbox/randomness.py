@@ -37,6 +37,8 @@ def _with_state(outside: Outside, original: Original, generator: Any, *args: Any
         args = (int.from_bytes(drawn),)
     if generator is _SHARED:
         generator = outside.generator(is_seeded=original.__name__ != "getstate") or generator
+        if original.__name__ == "seed":
+            generator.gauss_next = None  # `Random.seed` does this only for `_SHARED`
     return original(generator, *args)
 
 

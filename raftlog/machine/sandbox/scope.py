@@ -171,6 +171,7 @@ _TIMEOUTS: Final = frozenset(("threading", "queue", "selectors", "asyncio", "con
 _FOR_USER: Final = (
     "raftlog.client.", "raftlog.machine.tracking.", "raftlog.machine.values.", "raftlog.machine.atomic.value_codec",
     "raftlog.machine.applying.partial_updates", "raftlog.machine.applying.mistyped_fields",
+    "raftlog.machine.typed_machine", "raftlog.machine.method",  # these decode the arguments of a call
 )  # fmt: skip
 _OWN_FILES: Final = ("raftlog.machine.atomic.record_file", "raftlog.machine.saving.scratch_space")
 _OWN: Final = ("raftlog", "statemachines", "jepsen_like")

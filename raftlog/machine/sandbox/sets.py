@@ -12,6 +12,7 @@ from functools import cache, partial
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
+from raftlog.machine.code.bytecode import with_ordered_sets
 from raftlog.machine.sandbox.scope import active
 from raftlog.machine.values.ordered_sets import OrderedFrozenSet, OrderedSet, in_order
 from raftlog.util.redirect import find_referrers, override
@@ -20,15 +21,20 @@ from raftlog.util.syntax_trees import parse_source
 _STORED: Final = (OrderedSet, OrderedFrozenSet)
 _ITERATE: Final = "__raftlog_iterate__"
 _CREATING: Final = "copy union intersection difference symmetric_difference __or__ __and__ __xor__"
+_VIEWS: Final[tuple[type, ...]] = (type({0: 0}.keys()), type({0: 0}.items()))
+_OF_VIEWS: Final = "__rsub__ __or__ __ror__ __xor__ __rxor__"
 _CHANGING: Final = "update symmetric_difference_update intersection_update __ior__ __ixor__ __iand__"
 
 
 @cache
 def order_copies() -> None:
-    """Redirect the methods of `set` and `frozenset` that read another set's table. They take about 0.2 µs longer."""
+    """Redirect the methods of sets and dict views that read another set's table. They take about 0.2 µs longer."""
     for cls in (set, frozenset):
         for name in _CREATING.split():
             override(cls, name, _rebuilding_result)
+    for view in _VIEWS:  # as in `stored - mapping.keys()`
+        for name in _OF_VIEWS.split():
+            override(view, name, _rebuilding_result)
     for name in _CHANGING.split():
         override(set, name, partial(_sorting_operands, reads_smaller="and" in name or "intersection" in name))
     override(set, "__init__", _sorting_operands)
@@ -84,7 +90,7 @@ def order_unpacking(module: ModuleType, source: str) -> None:
     before = compile(tree, file, "exec", dont_inherit=True)
     for star in stars:
         star.value = ast.copy_location(ast.Call(ast.Name(_ITERATE, ast.Load()), [star.value], []), star)
-    after = compile(ast.fix_missing_locations(tree), file, "exec", dont_inherit=True)
+    after = with_ordered_sets(compile(ast.fix_missing_locations(tree), file, "exec", dont_inherit=True))
     # A function whose code is not that of the source, because the file has changed, stays as it is.
     replacements = dict(zip(_with_nested(before), _with_nested(after), strict=True))
     vars(builtins)[_ITERATE] = _iterate

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.machine.code.sources import code_of, import_pinned, pinned_imports, sources_of
+from raftlog.machine.code.sources import Source, code_of, import_pinned, pinned_imports, sources_of
 from statemachines.counter import Counter
 from statemachines.kv import KeyValue
 
@@ -102,3 +102,16 @@ def test_a_failed_import_sees_the_corrected_file(load):
 def test_ready_made_classes_are_one_code():
     assert not code_of(KeyValue).id
     assert code_of(KeyValue).may_run(code_of(Counter))
+
+
+def test_the_order_of_a_set_literal_does_not_depend_on_the_strings_that_the_process_has_interned():
+    def order(text):
+        exec(Source("colors", "colors.py", text, False).compile(), names := {})  # noqa: S102
+        return " ".join(names["colors"]())
+
+    for number in range(100):
+        words = [f"color_{number}_{shade}" for shade in range(6)]
+        text = f"def colors():\n    return {{{', '.join(map(repr, words))}}}"
+        first = order(text)
+        words = [*map(sys.intern, words)]
+        assert order(text) == first

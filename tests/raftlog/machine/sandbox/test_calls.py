@@ -108,6 +108,26 @@ def test_a_class_without_transactions_draws_the_same_however_its_entry_is_sliced
     assert len({result.body for result in results}) == 40
 
 
+class Guests(Machine):
+    @command
+    def add(self, stamp: Stamp) -> Stamp:
+        return stamp
+
+
+class GuestsSavingThemselves(Guests):
+    capture = write = restore = lambda self, *_: None
+
+
+@pytest.mark.parametrize("machine", [Guests, GuestsSavingThemselves])
+def test_the_fields_that_an_argument_omits_get_equal_defaults_on_all_replicas(machine):
+    entry = Log().entry(*[sessionless(msgspec.msgpack.encode(["add", {}]))] * 3)
+    results = Applier(machine).apply(entry)
+    assert Applier(machine).apply(entry) == results
+    stamps = [msgspec.msgpack.decode(result.body, type=Stamp) for result in results]
+    assert len({stamp.id for stamp in stamps}) == 3
+    assert {stamp.at for stamp in stamps} == {entry.log_time / 1e6}
+
+
 def test_ready_made_classes_have_no_sandbox_but_their_subclasses_do():
     class Mine(KeyValue):
         pass

@@ -56,6 +56,7 @@ READINGS = {
     "localtime": (lambda: time.localtime()[:6], NAIVE.timetuple()[:6]),
     "texts": (lambda: {time.ctime(), time.asctime()}, {"Tue Nov 14 22:13:20 2023"}),
     "strftime": (lambda: time.strftime("%H %Z %z %s %%s"), "22 UTC +0000 1700000000 %s"),
+    "zone of a tuple": (lambda: time.strftime("%Z %z", NAIVE.utctimetuple()), "UTC +0000"),
     "constants": (
         lambda: (time.timezone, time.altzone, time.daylight, time.tzname),
         (0, 0, 0, ("UTC", "UTC")),

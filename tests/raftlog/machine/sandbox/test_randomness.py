@@ -76,6 +76,11 @@ def test_a_seed_lasts_for_its_command_and_leaves_the_process_alone():
     assert random.getstate() == state
 
 
+def test_a_seed_discards_the_value_that_gauss_has_kept():
+    expected = random.Random(7).gauss()
+    assert Host().command(lambda: [random.seed(7) or random.gauss() for _ in range(2)]) == [expected] * 2
+
+
 def test_a_library_with_a_cold_cache_does_not_shift_the_values_of_other_code():
     library = {"__name__": "library", "__file__": "/site-packages/library.py", "os": os, "random": random}
     warm_up = eval("lambda: (os.urandom(1), random.random())", library)

@@ -1,6 +1,7 @@
 """A plain copy of a stored set has the same order on a replica that was restored and on one that was not."""
 # ruff: noqa: PLW0108
 
+from collections import OrderedDict
 from random import Random
 
 import pytest
@@ -28,6 +29,13 @@ COPIES = [
     lambda stored: frozenset(OTHER) | stored,
     lambda stored: set(OTHER) & stored,
     lambda stored: frozenset(OTHER) ^ stored,
+    lambda stored: stored - {"tag 3": 0}.keys(),
+    lambda stored: stored | dict.fromkeys(OTHER).keys(),
+    lambda stored: stored ^ dict.fromkeys(OTHER).keys(),
+    lambda stored: dict.fromkeys(OTHER).keys() | stored,
+    lambda stored: dict.fromkeys(OTHER).keys() ^ stored,
+    lambda stored: stored - OrderedDict(x=0).keys(),
+    lambda stored: stored - {"x": 0}.items(),
     lambda stored: changed({"x"}, "update", ["y"], stored),
     lambda stored: changed({"x"}, "__ior__", stored),
     lambda stored: changed(set(OTHER), "__iand__", stored),
@@ -85,3 +93,10 @@ def test_sets_outside_commands_behave_as_before():
     for wrong in (lambda: members | [1], lambda: set(1), lambda: frozenset(members=[]), lambda: set([], [])):
         with pytest.raises(TypeError):
             wrong()
+
+
+@pytest.mark.parametrize("other", [dict, 5])
+def test_the_constructor_of_frozenset_still_rejects_other_classes(other):
+    Replica(Tags)
+    with pytest.raises(TypeError):
+        frozenset.__new__(other, [1, 2])

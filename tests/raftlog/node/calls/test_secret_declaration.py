@@ -1,12 +1,16 @@
 """When leaders log a secret."""
 
 import asyncio
+from types import SimpleNamespace
 
 from raftlog import Machine
-from raftlog.core.ids import META_GROUP
+from raftlog.core.ids import META_GROUP, ClusterId
 from raftlog.core.versions import LEVEL, LOGS_SECRETS
+from raftlog.machine.seal import SealAction, SealChange
+from raftlog.node.calls.secret_declaration import SecretDeclaration
 from statemachines.kv import KeyValue
 from tests.support.cluster import leader_of, node_of, run_cluster, wait_for_leader
+from tests.support.logs import Replica
 
 
 class Empty(Machine):
@@ -62,3 +66,20 @@ def test_a_secret_precedes_a_migration_that_becomes_possible_together_with_the_l
     )
     [secret] = run_cluster(secrets_of, machine=NewerEmpty, first_level=LOGS_SECRETS - 1)
     assert seen == [secret] * 3
+
+
+def test_a_leader_declares_again_after_a_seal_that_may_have_rejected_its_secret():
+    def change_seal(action):
+        replica.applier.apply(replica.log.entry(SealChange(action, ClusterId(1), 1).command))
+
+    replica = Replica(Empty)
+    seeds = SimpleNamespace(of_cluster=0, own=0)
+    context = SimpleNamespace(hash_seeds=seeds, clock=SimpleNamespace(entropy=lambda: 1))
+    state = SimpleNamespace(group=1, term=2, membership=SimpleNamespace(versions=replica.applier.versions))
+    declaration = SecretDeclaration(context, SimpleNamespace(leads=True, state=state), replica.applier)
+    declaration.declared_in = state.term
+    assert declaration.due_declaration() is None
+    change_seal(SealAction.SEAL)
+    assert declaration.due_declaration() is None
+    change_seal(SealAction.LIFT)
+    assert declaration.due_declaration() is not None
