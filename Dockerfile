@@ -1,6 +1,6 @@
 # An image that runs a node or any other `raftlog` command: `docker build -t raftlog .`; see docs/deployment.md.
-# BASE can be any image with Python 3.11 or newer, `venv`, and Debian's `useradd`.
-ARG BASE=python:3.11-slim
+# BASE can be any image with Python 3.15 or newer, `venv`, and Debian's `useradd`.
+ARG BASE=python:3.15-slim
 
 FROM ${BASE} AS build
 WORKDIR /src

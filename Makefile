@@ -12,7 +12,7 @@ CODE := $(wildcard raftlog statemachines jepsen_like tests bench examples hatch_
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv run test test-spaced test-slow test-times test-lowest test-pythons sim rehearse soak accept check fix bench docs site clean
+.PHONY: help venv run test test-spaced test-slow test-times test-lowest sim rehearse soak accept check fix bench docs site clean
 
 help: ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-13s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
@@ -25,11 +25,11 @@ ifneq ($(shell sed -n 2p $(RUNTIME_STAMP) 2>/dev/null),$(shell pwd -P))
 .PHONY: $(RUNTIME_STAMP)
 endif
 
-venv: $(STAMP) ## set up .venv with the development tools (PYTHON=python3.12 names the interpreter)
+venv: $(STAMP) ## set up .venv with the development tools (PYTHON=python3.15 names the interpreter)
 
 $(STAMP) $(RUNTIME_STAMP): pyproject.toml raftlog/__init__.py tests/tooling/environment.py
 	@command -v $(PYTHON) >/dev/null || { \
-	  echo "There is no '$(PYTHON)' here: install Python 3.11 or newer, or name yours with PYTHON=..." >&2; exit 1; }
+	  echo "There is no '$(PYTHON)' here: install Python 3.15 or newer, or name yours with PYTHON=..." >&2; exit 1; }
 	@$(PYTHON) tests/tooling/environment.py $(if $(filter $(RUNTIME_STAMP),$@),--runtime)
 
 # In `make -j run test` the demo waits for the tools too, or pip would replace packages under its nodes.
@@ -63,9 +63,6 @@ test-times: $(STAMP) ## measure the tests, and choose those that `make test` run
 
 test-lowest: $(STAMP) ## the demonstration and some tests with the oldest dependencies that pyproject.toml allows
 	@$(RUN) tests/tooling/lowest.py $(PYTHON)
-
-test-pythons: $(STAMP) ## the demonstration and some tests on each other Python that is claimed (ARGS=3.13)
-	@$(RUN) tests/tooling/pythons.py $(ARGS)
 
 sim: $(STAMP) ## fixed seeds of faults on bare cores, and of combined features on whole nodes (ARGS="--tier node --workers 2")
 	@$(if $(ARGS),,$(RUN) -m jepsen_like sim)

@@ -52,7 +52,7 @@ services:
     build:
       context: .
       args:
-        BASE: ${RAFTLOG_BASE:-python:3.11-slim}
+        BASE: ${RAFTLOG_BASE:-python:3.15-slim}
     command:
       - serve
       - --data-dir=/data/node

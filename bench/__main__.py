@@ -3,7 +3,6 @@
 import pathlib
 import sys
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TypeVar
 
 import click
 import msgspec
@@ -17,8 +16,6 @@ from bench.profiling import profile_tables
 from bench.report import Report, tables
 from bench.systems import DEFAULT_SYSTEMS, DIRECT, PROFILED_SYSTEMS, SYSTEMS, TLS_SYSTEMS, YARDSTICK
 from bench.workload import READS, STANDARD, TRANSACTIONS, Span, Workload
-
-T = TypeVar("T")
 
 _SYNCS = 500
 _QUICK_SYNCS = 100
@@ -156,7 +153,7 @@ def main(
             raise click.ClickException(str(failure)) from failure
 
 
-def _select_by_name(chosen: Sequence[str], known: Mapping[str, T], option: str) -> tuple[T, ...]:
+def _select_by_name[T](chosen: Sequence[str], known: Mapping[str, T], option: str) -> tuple[T, ...]:
     strange = sorted(set(chosen) - set(known))
     if strange:
         raise click.BadParameter(

@@ -176,7 +176,7 @@ class _Archivers:
         self._logs = [folder / f"archiver{n}.log" for n in (1, 2)]
         self.processes = [self._start(log) for log in self._logs]
 
-    def _start(self, log: Path) -> "subprocess.Popen[bytes]":
+    def _start(self, log: Path) -> subprocess.Popen[bytes]:
         with log.open("wb") as errors:
             return subprocess.Popen(self._arguments, stderr=errors)
 

@@ -179,7 +179,7 @@ def _post(
         connection.request("POST", path, body)
         status = json.loads(connection.getresponse().read())
         return status if isinstance(status, dict) else {}
-    except (OSError, http.client.HTTPException, ValueError):
+    except OSError, http.client.HTTPException, ValueError:
         return {}
     finally:
         connection.close()

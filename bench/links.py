@@ -15,7 +15,6 @@ from functools import partial
 from itertools import cycle, islice, zip_longest
 from pathlib import Path
 from random import Random
-from typing import TypeVar
 
 import click
 
@@ -30,7 +29,6 @@ from statemachines.topics.links.table_sink import Offsets
 from statemachines.topics.links.worker import decode_cursor
 from statemachines.topics.messages import Part
 
-T = TypeVar("T")
 MACHINES = ("sql", "topics", "copy=sql")
 _SECONDS = 1800.0
 _TABLE = "create table orders (id integer primary key, item text, price real, count integer, token blob)"
@@ -166,7 +164,7 @@ def _wait_for(client: BlockingClient, name: str, holds: Callable[[LinkStatus], b
     return status
 
 
-def _retry(wait: Callable[[], T]) -> T:
+def _retry[T](wait: Callable[[], T]) -> T:
     """Call `wait`, and retry on `HostFailed`: on a busy host, log replay can outlast the cluster's timeout."""
     for _ in range(20):
         with suppress(HostFailed):

@@ -51,7 +51,7 @@ def seconds_of(*words: str) -> float:
 
 
 @contextmanager
-def running_cluster(directory: pathlib.Path, *flags: str) -> Iterator["subprocess.Popen[bytes]"]:
+def running_cluster(directory: pathlib.Path, *flags: str) -> Iterator[subprocess.Popen[bytes]]:
     """Run `raftlog cluster` in a new working directory, without waiting for its start."""
     words = (*_RAFTLOG, "cluster", "--dir", "data", "--json", *flags)
     with subprocess.Popen(words, cwd=directory, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as cluster:
@@ -61,7 +61,7 @@ def running_cluster(directory: pathlib.Path, *flags: str) -> Iterator["subproces
             cluster.terminate()
 
 
-def wait_for_start(cluster: "subprocess.Popen[bytes]") -> None:
+def wait_for_start(cluster: subprocess.Popen[bytes]) -> None:
     if cluster.stdout is None or not cluster.stdout.readline():
         raise click.ClickException("the cluster did not start")
 

@@ -82,7 +82,7 @@ class SyncObjLoad:
         self._ticking = asyncio.create_task(self._tick())
 
     @classmethod
-    async def leading(cls, addresses: Sequence[str], home: pathlib.Path) -> "SyncObjLoad":
+    async def leading(cls, addresses: Sequence[str], home: pathlib.Path) -> SyncObjLoad:
         """Start a node on the first address, and wait until it is the leader."""
         load = cls(Values(home, addresses[0], addresses[1:], leads=True))
         until = time.monotonic() + START_SECONDS

@@ -81,7 +81,7 @@ class WireClient:
                 for call, result in enumerate(results, first):
                     self._waiting.pop(call).add_result(result)
 
-    def _fail_pending(self, _: "asyncio.Task[None]") -> None:
+    def _fail_pending(self, _: asyncio.Task[None]) -> None:
         for waiting in self._waiting.values():
             waiting.fail(ConnectionError("the node ended the stream before it answered"))
         self._waiting.clear()
@@ -92,7 +92,7 @@ class _PendingCall:
 
     __slots__ = ("answered", "missing")
 
-    def __init__(self, missing: int, answered: "asyncio.Future[None]") -> None:
+    def __init__(self, missing: int, answered: asyncio.Future[None]) -> None:
         self.missing = missing
         self.answered = answered
 

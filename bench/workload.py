@@ -165,7 +165,7 @@ async def run(
     workload: Workload,
     target: Target,
     span: Span,
-    window: "Window | None" = None,
+    window: Window | None = None,
     *,
     during: Callable[[], Awaitable[None]] | None = None,
 ) -> Measurement:

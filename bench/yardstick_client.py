@@ -75,7 +75,7 @@ class YardstickClient:
                     answered.set_result(answers[at : at + length])
                 at += length
 
-    def _fail_pending(self, task: "asyncio.Task[None]") -> None:
+    def _fail_pending(self, task: asyncio.Task[None]) -> None:
         for _, answered in self._waiting:
             if not answered.done():
                 answered.set_exception(ConnectionError("the primary ended the stream before it answered"))

@@ -3,13 +3,10 @@
 import math
 import re
 from collections.abc import Callable, Sequence
-from typing import Generic, TypeVar
 
 import click
 
 from raftlog import Level
-
-T = TypeVar("T")
 
 _UNKNOWN_FLAG = re.compile(r"--[a-z][a-z-]*(=.*)?", re.DOTALL)
 """Matches a word that looks like a long flag, so that a mistyped flag is not taken for text."""
@@ -17,7 +14,7 @@ _HAS_SEPARATOR = "statemachines.has_separator"
 """The key in `click.Context.meta` that is set if the command line has `--`."""
 
 
-class ParsedType(click.ParamType[T], Generic[T]):
+class ParsedType[T](click.ParamType[T]):
     """A click parameter type that calls a parse function and reports its `ValueError` as a usage error."""
 
     def __init__(self, name: str, parse: Callable[[str], T]) -> None:

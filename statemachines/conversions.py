@@ -4,13 +4,12 @@ import logging
 import sys
 from collections.abc import Callable
 from datetime import timedelta
-from typing import Any, Concatenate, Final, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, Final, TypeVar, cast
 
 import msgspec
 
 from raftlog import Context, Method, to_seconds
 
-P = ParamSpec("P")
 R = TypeVar("R")
 
 IN_MILLISECONDS: Final = msgspec.Meta(extra={"unit": "ms"})
@@ -22,7 +21,7 @@ _OWN_PACKAGES: Final = ("raftlog", "statemachines", "jepsen_like")
 _has_warned = False
 
 
-def converting(
+def converting[**P](
     convert: Callable[P, tuple[object, ...]],
 ) -> Callable[[Method[..., ..., R]], Method[Concatenate[Context, P], P, R]]:
     """Return a decorator for a command, whose callers then see the parameters of `convert`.

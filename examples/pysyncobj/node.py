@@ -22,7 +22,7 @@ import pysyncobj
 from examples.pysyncobj.setting import NodeSetting
 from jepsen_like.real.control import Done
 from pysyncobj import journal
-from pysyncobj.node import TCPNode
+from pysyncobj.node import TCPNode  # noqa: PLW0406 - the library has the name of this folder
 
 CERTAIN = (pysyncobj.FAIL_REASON.QUEUE_FULL, pysyncobj.FAIL_REASON.REQUEST_DENIED)
 """The failure reasons that guarantee a command was not sent. After any other failure, the outcome is unknown."""

@@ -38,7 +38,7 @@ class SyncObjClient:
         self._numbers = itertools.count(1)
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
-    async def __aenter__(self) -> "SyncObjClient":
+    async def __aenter__(self) -> SyncObjClient:
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -139,7 +139,7 @@ class SyncObjNodes(NodeCluster[Host]):
         }
         self._stack = AsyncExitStack()
 
-    async def __aenter__(self) -> "SyncObjNodes":
+    async def __aenter__(self) -> SyncObjNodes:
         async with AsyncExitStack() as stack:
             await stack.enter_async_context(self.network)
             stack.push_async_callback(self._end)
@@ -186,7 +186,7 @@ class SyncObjNodes(NodeCluster[Host]):
                 try:
                     async with SyncObjClient([host.address], deadline=1.0) as client:
                         found[host.name] = await client.call("status")
-                except (CallFailed, CallUnknown):
+                except CallFailed, CallUnknown:
                     continue
         return found
 

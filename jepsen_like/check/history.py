@@ -153,12 +153,12 @@ class History:
         """
         return pair_events(self.events)
 
-    def upto(self, position: int) -> "History":
+    def upto(self, position: int) -> History:
         """Return the prefix of the history that ends with the event at `position`."""
         return History(self.events[: position + 1])
 
     @staticmethod
-    def merged(*recordings: "History") -> "History":
+    def merged(*recordings: History) -> History:
         """Merge several recordings from one host into one history, ordered by time.
 
         Among events with equal times, invocations go first. Their operations then count as concurrent, so a tie

@@ -18,7 +18,7 @@ class Verdict(Enum):
     INVALID = "invalid"
 
     @staticmethod
-    def composed(verdicts: Iterable["Verdict"]) -> "Verdict":
+    def composed(verdicts: Iterable[Verdict]) -> Verdict:
         """Combine verdicts: INVALID if any is INVALID, else UNKNOWN if any is UNKNOWN, else VALID."""
         seen = frozenset(verdicts)
         if Verdict.INVALID in seen:
@@ -57,7 +57,7 @@ class Finding:
     remarks: tuple[Anomaly, ...] = ()
 
     @staticmethod
-    def of(anomalies: list[Anomaly], remarks: list[Anomaly], *, undecided: bool = False) -> "Finding":
+    def of(anomalies: list[Anomaly], remarks: list[Anomaly], *, undecided: bool = False) -> Finding:
         """Build a finding, sorted by event: INVALID if there are anomalies, else UNKNOWN if `undecided`, else VALID."""
         verdict = Verdict.INVALID if anomalies else Verdict.UNKNOWN if undecided else Verdict.VALID
         return Finding(

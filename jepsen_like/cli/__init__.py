@@ -93,7 +93,7 @@ def run(arguments: list[str]) -> int:
         click.echo(f"jepsen_like: {printable(message)}", err=True)
         if isinstance(error, click.UsageError) and error.ctx is not None:
             click.echo(f"Try '{error.ctx.command_path} --help'.", err=True)
-    except (click.Abort, KeyboardInterrupt):
+    except click.Abort, KeyboardInterrupt:
         return Exit.INTERRUPTED
     except SystemExit:
         return Exit.CLEAN  # click ends like this if the reader of the output has closed it

@@ -129,7 +129,7 @@ def _value(text: str) -> Value:
         return ""
     try:
         return msgspec.json.decode(text)
-    except (msgspec.DecodeError, UnicodeEncodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeEncodeError, RecursionError:
         pass  # it may be EDN, such as nil or a bare word
     try:
         values = read_edn_at(text, "--initial")

@@ -9,7 +9,7 @@ import functools
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -18,8 +18,6 @@ from jepsen_like.sim.plan import FIRST_RESERVED_SEED, Plan, Tier, decode
 from jepsen_like.sim.swarm import draw
 from jepsen_like.sim.tiers import SIMULATORS
 from raftlog.core.ids import Micros
-
-F = TypeVar("F")
 
 
 class _Span(click.ParamType[Micros]):

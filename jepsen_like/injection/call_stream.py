@@ -215,7 +215,7 @@ def _outcome(result: Result) -> str:
 def _decoded(body: bytes) -> Any:
     try:
         return msgspec.msgpack.decode(body)
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         return None
 
 

@@ -32,7 +32,7 @@ async def compact_events(server: Server) -> str:
     try:
         async with asyncio.timeout(_SNAPSHOT_SECONDS):
             await _compact_events(server.node)
-    except (TimeoutError, DiskError):
+    except TimeoutError, DiskError:
         return "it has not completed a snapshot: end the faults of its disk first"
     return ""
 

@@ -3,7 +3,7 @@
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Any, Generic, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 from jepsen_like import faults
 from jepsen_like.faults import FOREVER, FixtureFault
@@ -13,7 +13,6 @@ from raftlog.machine.method import Method
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.units import Duration
 
-H = TypeVar("H")
 Nodes: TypeAlias = str | Iterable[str]
 Call: TypeAlias = "Method[..., ..., Any] | str"
 """A method or its name, a part of an HTTP request such as `"PUT /kv/"`, or a Kafka request such as `"EndTxn"`."""
@@ -21,7 +20,7 @@ Call: TypeAlias = "Method[..., ..., Any] | str"
 _MIN_RATE, _MAX_RATE = 0.1, 10.0
 
 
-class ClusterFaults(ABC, Generic[H]):
+class ClusterFaults[H](ABC):
     """The faults of nodes and of the links between them.
 
     A fault begins at once. It lasts until `heal`, until you call `end` on the result, or to the end of a `with` block.
@@ -172,7 +171,7 @@ class ClusterFaults(ABC, Generic[H]):
         return self._inject(*(faults.RejectSubscribers(at=0, node=node) for node in self._or_all(nodes)))
 
 
-class ApplicationFaults(ABC, Generic[H]):
+class ApplicationFaults[H](ABC):
     """The faults between one application and the cluster. They begin and end like `ClusterFaults`."""
 
     name: str

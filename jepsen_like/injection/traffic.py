@@ -59,7 +59,7 @@ class Request:
     sequence: int = 0
     """With `session`, what all attempts of a command have in common."""
     event: TimelineEvent | None = None
-    losses: "tuple[Loss, ...]" = ()
+    losses: tuple[Loss, ...] = ()
     """The losses that were armed when the request was sent."""
 
 

@@ -99,7 +99,7 @@ class CleanRuns:
         self._runs: dict[tuple[Tier, int], Run] = {}
         self._stopped = False
 
-    def __enter__(self) -> "CleanRuns":
+    def __enter__(self) -> CleanRuns:
         return self
 
     def __exit__(self, *_: object) -> None:

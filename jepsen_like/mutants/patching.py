@@ -94,7 +94,7 @@ def _compiled(source: str, function: FunctionType, name: str) -> CodeType:
     assert isinstance(outer.body[0], ast.FunctionDef), "the source above is a function"
     outer.body[0].body = [definition]
     code = compile(ast.fix_missing_locations(outer), f"<mutant {name}>", "exec")
-    # From Python 3.14 on, the annotations have a code object too.
+    # The annotations have a code object too.
     return next(inner for inner in _codes(next(_codes(code))) if inner.co_name == definition.name)
 
 

@@ -91,7 +91,7 @@ class Record:
         self._file.write(msgspec.json.encode(value) + b"\n")
         self._file.flush()
 
-    def __enter__(self) -> "Record":
+    def __enter__(self) -> Record:
         return self
 
     def __exit__(self, *_: object) -> None:

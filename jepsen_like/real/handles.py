@@ -27,7 +27,7 @@ T = TypeVar("T")
 _MAX_LISTED_FAULTS = 3
 
 
-def result_of(future: Future[T]) -> T:
+def result_of[T](future: Future[T]) -> T:
     """Wait for work on the cluster's event loop. An expected error is raised without that loop's frames."""
     __tracebackhide__ = True
     try:
@@ -89,7 +89,7 @@ class Handles:
         if names and not any(activity[name] for name in names):
             raise FaultMissed(f"could not {fault}: {NO_CALL}")
 
-    def inject(self, faults: Sequence[FixtureFault]) -> "ActiveFault":
+    def inject(self, faults: Sequence[FixtureFault]) -> ActiveFault:
         __tracebackhide__ = True
         return ActiveFault(self, result_of(self.begin(faults)))
 

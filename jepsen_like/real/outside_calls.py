@@ -21,7 +21,7 @@ from raftlog.machine.values.codec import RESULTS, decoder, own_encoder
 from raftlog.util.annotations import hints_of, signature_of
 
 _POLL_SECONDS = 0.05
-_originals: "dict[str, _OutsideFunction]" = {}
+_originals: dict[str, _OutsideFunction] = {}
 
 
 def note_originals(names: Sequence[str]) -> None:

@@ -597,7 +597,7 @@ async def _all_have_leaders(cluster: ProcessCluster, count: int) -> bool:
     return len(led) == len(cluster.hosts) and min(led) >= count
 
 
-def _wait(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
+def _wait[T](loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
     __tracebackhide__ = True
     return result_of(asyncio.run_coroutine_threadsafe(work, loop))
 

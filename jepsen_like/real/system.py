@@ -47,7 +47,7 @@ class HostFailed(ErrorWithLogs):
 class System(Protocol):
     """A system under test: creates clusters and clients, and declares which faults it supports."""
 
-    def nodes(self, trial: Trial, machine: str, directory: Path, random: Random) -> "Nodes":
+    def nodes(self, trial: Trial, machine: str, directory: Path, random: Random) -> Nodes:
         """Return a cluster for a run, without starting the cluster."""
         ...
 
@@ -69,7 +69,7 @@ class Nodes(Protocol):
     """A cluster under test, as an async context manager that starts and stops the nodes."""
 
     @property
-    def hosts(self) -> Mapping[str, "NodeUnderTest"]:
+    def hosts(self) -> Mapping[str, NodeUnderTest]:
         """The nodes by name: `n1`, `n2` and so on."""
         ...
 

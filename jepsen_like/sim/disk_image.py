@@ -27,7 +27,7 @@ class Write(msgspec.Struct, frozen=True):
     """Whether the write marks the node as possibly lacking entries that it has acknowledged."""
 
     @staticmethod
-    def from_ready(ready: Ready) -> "Write":
+    def from_ready(ready: Ready) -> Write:
         """Return the write that a `Ready` requests."""
         return Write(
             ready.hard_state, ready.entries, ready.messages_after_sync, ready.base, bool(ready.impaired)
@@ -189,7 +189,7 @@ class DiskImage:
         self.hard_state = HardState(hard.term, hard.vote, min(hard.commit, self.last.index))
         self.impaired = True
 
-    def copy(self) -> "DiskImage":
+    def copy(self) -> DiskImage:
         return DiskImage(
             self.base, self.hard_state, list(self.entries), self.snapshot, self.impaired, self.fenced
         )

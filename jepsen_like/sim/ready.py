@@ -6,18 +6,15 @@ work takes and in what they check.
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from jepsen_like.sim.disk_image import Write
 from raftlog.core.message import Message
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.core.ready import Event, Fetch, IndexRange, LoadEntries, Read, Ready
 
-Node = TypeVar("Node")
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ReadyPerformer(Generic[Node]):
+class ReadyPerformer[Node]:
     """A set of callbacks that perform the parts of a `Ready` for a modelled node, at once or later."""
 
     report: Callable[[Node, Sequence[Event]], None]

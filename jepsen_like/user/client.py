@@ -74,7 +74,7 @@ class SimulatedClient:
         self,
         name: str,
         connected: Callable[[], Any],
-        recording: "Recording",
+        recording: Recording,
         shared: dict[str, Any],
         shards: int = 0,
     ) -> None:
@@ -144,10 +144,10 @@ class SimulatedClient:
     @overload
     def watch(
         self, query: QueryWithErrors[..., P, R], /, *args: P.args, **kwargs: P.kwargs
-    ) -> "QueryWatch[R | MachineError]": ...
+    ) -> QueryWatch[R | MachineError]: ...
     @overload
-    def watch(self, query: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> "QueryWatch[R]": ...
-    def watch(self, query: Method[..., ..., Any], /, *args: Any, **kwargs: Any) -> "QueryWatch[Any]":
+    def watch(self, query: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> QueryWatch[R]: ...
+    def watch(self, query: Method[..., ..., Any], /, *args: Any, **kwargs: Any) -> QueryWatch[Any]:
         """Watch a query, like `Client.watch`. The results are not recorded in the history.
 
         Example:
@@ -221,7 +221,7 @@ class SimulatedClient:
         """Make a call, and mark the operation as `touched` if the call is a command that may have taken effect."""
         try:
             value = await send()
-        except (MachineError, CallFailed):
+        except MachineError, CallFailed:
             raise
         except BaseException:
             operation.touched |= not isinstance(method, QueryMethod)

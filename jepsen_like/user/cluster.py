@@ -59,12 +59,12 @@ class SimulatedCluster(ClusterFaults[SimulatedFault]):
     def __init__(self) -> None:
         self._test: TestRun | None = None
 
-    def hand_over(self, test: "TestRun | None") -> None:
+    def hand_over(self, test: TestRun | None) -> None:
         """Attach this fixture to the run of the next seed, or detach the fixture if `test` is None."""
         self._test = test
 
     @property
-    def _run(self) -> "TestRun":
+    def _run(self) -> TestRun:
         if self._test is None:
             raise RuntimeError(
                 "there is no cluster outside of a simulated test: mark it @pytest.mark.simulate and make it async"
@@ -180,7 +180,7 @@ class SimulatedCluster(ClusterFaults[SimulatedFault]):
 
     # -- faults
 
-    def application(self, name: str = "app") -> "SimulatedApplication":
+    def application(self, name: str = "app") -> SimulatedApplication:
         """Return an application, whose faults affect only its own clients. The same name shares the same faults."""
         return SimulatedApplication(self._run.injector, name)
 

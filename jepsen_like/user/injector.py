@@ -46,7 +46,7 @@ class SimulatedFault(str):
     `stop`, `disk_full`, `wipe`, `damage`, `rolling_upgrade`, and the faults of sessions and subscribers.
     """
 
-    _injector: "Injector"
+    _injector: Injector
     _faults: Sequence[FixtureFault]
     _undo: list[Callable[[], object]]
     _work: asyncio.Task[None] | None = None

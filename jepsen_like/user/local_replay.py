@@ -80,7 +80,7 @@ def run_script(code: UserCode, actions: Actions) -> ScriptResult:
     return result
 
 
-async def _run(workload: UserWorkload, machine: "_LocalMachine", actions: Actions) -> None:
+async def _run(workload: UserWorkload, machine: _LocalMachine, actions: Actions) -> None:
     """Start each action after its delay, then run the final checks. Only actions of different clients overlap."""
     clients: dict[int, SimulatedClient] = {}
     last_tasks: dict[int, asyncio.Task[None]] = {}
@@ -105,7 +105,7 @@ async def _act(
     workload: UserWorkload,
     client: SimulatedClient,
     random: Random,
-    previous_task: "asyncio.Task[None] | None",
+    previous_task: asyncio.Task[None] | None,
 ) -> None:
     if previous_task is not None:
         await previous_task
@@ -134,7 +134,7 @@ class _LocalMachine:
         context.session = self._result.sessions[context.index] = self._session
         return run()
 
-    def connect(self, name: str, session: int) -> Callable[[], Awaitable["_Caller"]]:
+    def connect(self, name: str, session: int) -> Callable[[], Awaitable[_Caller]]:
         """Return the connect function for a `SimulatedClient` with this name and session."""
 
         async def connected() -> _Caller:
@@ -143,7 +143,7 @@ class _LocalMachine:
         return connected
 
     async def run(
-        self, caller: "_Caller", text: str, body: bytes, *, is_query: bool, shard: int = 0
+        self, caller: _Caller, text: str, body: bytes, *, is_query: bool, shard: int = 0
     ) -> tuple[Result, int]:
         """Execute a call with simulated network delays, as a query if `is_query` is true.
 

@@ -100,7 +100,7 @@ class Runner:
         self._generated = generated
         self._without_cluster = without_cluster
 
-    def run(self, seeds: Iterable[int]) -> Generator[CheckedRun, None, None]:
+    def run(self, seeds: Iterable[int]) -> Generator[CheckedRun]:
         """Yield the checked run of each seed."""
         with ExitStack() as stack:
             if self._other_process is not None:
@@ -138,7 +138,7 @@ class Runner:
 
 def run_in_forks(
     runner: Runner, seeds: Iterable[int], workers: int, session: DebugSession
-) -> Generator[SentRun, None, None]:
+) -> Generator[SentRun]:
     """Run the seeds in `workers` forks, and yield the results in seed order so that the outcome is deterministic.
 
     Raises:

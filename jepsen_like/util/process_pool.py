@@ -6,14 +6,13 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import Generic, Self, TypeVar
+from typing import Self, TypeVar
 
 from raftlog.util.picklable_error import Portable
 from raftlog.util.worker import Worker, WorkerEnded
 from raftlog.util.worker.fork import Fork
 
 Task = TypeVar("Task")
-Answer = TypeVar("Answer")
 
 
 class NoWorker(Portable, Exception):
@@ -63,7 +62,7 @@ class _Slot:
         self._start()
 
 
-class ProcessPool(Generic[Answer]):
+class ProcessPool[Answer]:
     """A pool of `size` worker processes that each run one task at a time, and end with the pool's `with` block.
 
     A worker sends `True` when its imports are done, and then one response per task. Every task produces exactly one

@@ -61,7 +61,7 @@ class SqlAppends(Appends):
     def judge(self, history: History) -> Sequence[CheckerVerdict]:
         return [*super().judge(history), self._attempts.check()]
 
-    async def _transact(self, client: "SqlDriver | HttpClient", statements: list[Statement]) -> list[Rows]:
+    async def _transact(self, client: SqlDriver | HttpClient, statements: list[Statement]) -> list[Rows]:
         if isinstance(client, SqlDriver):
             return await client.transact(statements)
         # Clients of rqlite know no idempotency keys, so they cannot repeat a request with an unknown outcome.

@@ -11,7 +11,7 @@ from typing import Self
 from raftlog.admin import methods
 from raftlog.admin.address_book import AddressBook
 from raftlog.admin.codec import StatusReply
-from raftlog.admin.methods import AdminMethod, Request, Response
+from raftlog.admin.methods import AdminMethod
 from raftlog.admin.port import Absent, AdminPort, Forbidden, GrpcAdminPort, Refused, Unreachable
 from raftlog.admin.values import (
     AddedMachine,
@@ -301,7 +301,7 @@ class Operator:
         """Send an archiver's progress report to a node. Raises Unreachable or Refused."""
         return await self.call(address, methods.REPORT_ARCHIVE, report, timeout)
 
-    async def call(
+    async def call[Request, Response](
         self,
         address: str,
         method: AdminMethod[Request, Response],
@@ -316,7 +316,7 @@ class Operator:
             raise Unreachable(address, f"{dialed} leads to another node now")
         return response
 
-    async def _send(
+    async def _send[Request, Response](
         self, dialed: str, method: AdminMethod[Request, Response], request: Request, timeout: float
     ) -> Response:
         encoded = method.request.message(request).SerializeToString()

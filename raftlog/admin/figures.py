@@ -4,14 +4,12 @@
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
-Row = TypeVar("Row")
 
-
-class Gauges(msgspec.Struct, Generic[Row], frozen=True, kw_only=True):
+class Gauges[Row](msgspec.Struct, frozen=True, kw_only=True):
     """The metrics that a node exports for each of its own rows."""
 
     labels: Mapping[str, Callable[[Row], str]]
@@ -19,7 +17,7 @@ class Gauges(msgspec.Struct, Generic[Row], frozen=True, kw_only=True):
     """Each metric's name, help text and value. None gives no sample."""
 
 
-class Figures(msgspec.Struct, Generic[Row], frozen=True, kw_only=True):
+class Figures[Row](msgspec.Struct, frozen=True, kw_only=True):
     """One kind of rows that nodes report."""
 
     key: str

@@ -7,7 +7,7 @@
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Any, Generic, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple
 
 from google.protobuf.message import Message
 
@@ -24,13 +24,9 @@ SERVICE = "raftlog.pb.Admin"
 TIMEOUT = 3.0
 """Seconds to wait for a method that a node executes at once."""
 
-T = TypeVar("T")
-Request = TypeVar("Request")
-Response = TypeVar("Response")
-
 
 @dataclass(frozen=True)
-class Codec(Generic[T]):
+class Codec[T]:
     """Converts between a plain value and a protobuf message of type `kind`. `read` raises ValueError for bad input."""
 
     kind: type[Message]
@@ -39,7 +35,7 @@ class Codec(Generic[T]):
 
 
 @dataclass(frozen=True)
-class AdminMethod(Generic[Request, Response]):
+class AdminMethod[Request, Response]:
     """One method of pb.Admin.
 
     The method of `OperatorService` with the same name in snake case executes it. That method gets the fields of a
@@ -189,16 +185,16 @@ class ReadClass(NamedTuple):
     switched_at: Index = 0
 
 
-def _by_name(struct: type[T], kind: type[Message]) -> Codec[T]:
+def _by_name[T](struct: type[T], kind: type[Message]) -> Codec[T]:
     """Return the codec for a struct or named tuple whose fields have the same names as those of the message."""
     return _of(StructCodec(struct, kind))
 
 
-def _of(struct_codec: StructCodec[T]) -> Codec[T]:
+def _of[T](struct_codec: StructCodec[T]) -> Codec[T]:
     return Codec(struct_codec.message_type, struct_codec.message, struct_codec.read)
 
 
-def _field(_type: Callable[..., T], kind: type[Message], name: str) -> Codec[T]:
+def _field[T](_type: Callable[..., T], kind: type[Message], name: str) -> Codec[T]:
     """Return the codec for a value that is the only field of a message."""
     return Codec(kind, lambda value: kind(**{name: value}), attrgetter(name))
 

@@ -152,7 +152,7 @@ class NodeProcess:
         return []
 
 
-def launch(arguments: Sequence[str], log: Path, variables: Mapping[str, str]) -> "subprocess.Popen[bytes]":
+def launch(arguments: Sequence[str], log: Path, variables: Mapping[str, str]) -> subprocess.Popen[bytes]:
     """Start `raftlog` in a new interpreter. With `variables` bound, this is the usual `Launch`."""
     with log.open("ab") as output:
         return start_module("raftlog", arguments, variables, output.fileno(), output.fileno())
@@ -160,7 +160,7 @@ def launch(arguments: Sequence[str], log: Path, variables: Mapping[str, str]) ->
 
 def start_module(
     module: str, arguments: Sequence[str], variables: Mapping[str, str], stdout: int, stderr: int
-) -> "subprocess.Popen[bytes]":
+) -> subprocess.Popen[bytes]:
     """Run a module in a new interpreter, with the environment of a node, and out of reach of Ctrl-C."""
     return subprocess.Popen(
         module_command(module, arguments),

@@ -145,7 +145,7 @@ async def fetch_parts(
     manifest: Manifest,
     numbers: Iterable[int] | None = None,
     on_bytes: Callable[[int], None] = lambda done: None,
-) -> AsyncGenerator[bytes, None]:
+) -> AsyncGenerator[bytes]:
     """Download, verify and yield the part files of a snapshot: those with these numbers (from 1), or all.
 
     Raises the same errors as `fetch_manifest`.

@@ -86,7 +86,7 @@ class SplitStatus(msgspec.Struct, frozen=True, kw_only=True):
     list_changes: int = 0
 
     @classmethod
-    def of(cls, split: Split, listed: GroupList, *, has_begun: bool = True) -> "SplitStatus":
+    def of(cls, split: Split, listed: GroupList, *, has_begun: bool = True) -> SplitStatus:
         """Summarize a split's record."""
         return cls(
             name=split.name,
@@ -103,7 +103,7 @@ class SplitStatus(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     @classmethod
-    def all_of(cls, listed: GroupList) -> tuple["SplitStatus", ...]:
+    def all_of(cls, listed: GroupList) -> tuple[SplitStatus, ...]:
         """Summarize the running, finished and cancelled splits of a cluster."""
         return (
             *(cls.of(split, listed) for split in listed.splits),
@@ -264,7 +264,7 @@ class StartProgress(msgspec.Struct, frozen=True):
     seconds_left: float | None
     """The estimated time left in this stage, or None if there is no estimate yet."""
 
-    def has_advanced_since(self, earlier: "StartProgress | None") -> bool:
+    def has_advanced_since(self, earlier: StartProgress | None) -> bool:
         """Return whether the node has made progress since `earlier`."""
         return earlier is None or (self.stage, self.done) != (earlier.stage, earlier.done)
 

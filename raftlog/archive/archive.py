@@ -462,7 +462,7 @@ class Archive:
         command_filter: CommandFilter,
         *,
         answers: bool,
-    ) -> Generator[PastCommand, None, None]:
+    ) -> Generator[PastCommand]:
         """Yield the commands of a removed state machine whose name was reused, or warn that they cannot be listed."""
         description = f"an earlier state machine named {history.name} (group {history.group})"
         try:

@@ -32,7 +32,7 @@ class CommandRef(NamedTuple):
         return f"{self.machine}{':' if self.machine else ''}{self.entry}.{self.ordinal}"
 
     @classmethod
-    def parse(cls, text: str) -> "CommandRef":
+    def parse(cls, text: str) -> CommandRef:
         """Parse a reference such as `sql:1234.0`. Raises ValueError."""
         if (match := _COMMAND.fullmatch(text.strip().lower())) is None or not int(match[2]):
             raise ValueError(
@@ -65,7 +65,7 @@ class Moment(msgspec.Struct, frozen=True):
 LATEST: Final = Moment()
 
 
-def moment_of(given: "Moment | Day | datetime | str", now: datetime | None = None) -> Moment:
+def moment_of(given: Moment | Day | datetime | str, now: datetime | None = None) -> Moment:
     """Parse a moment. A date means the start of that day, and a time without a zone is in the host's zone.
 
     Raises:
@@ -75,7 +75,7 @@ def moment_of(given: "Moment | Day | datetime | str", now: datetime | None = Non
     return Moment(parsed.start) if isinstance(parsed, Day) else parsed
 
 
-def moment_or_day(given: "Moment | Day | datetime | str", now: datetime | None = None) -> Moment | Day:
+def moment_or_day(given: Moment | Day | datetime | str, now: datetime | None = None) -> Moment | Day:
     """Parse the end of a range like `moment_of`, but leave it to the caller which end of a day a date means."""
     if isinstance(given, Moment | Day):
         return given

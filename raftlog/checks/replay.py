@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import xxhash
@@ -34,8 +34,6 @@ from raftlog.machine.sandbox.scope import active, run_outside
 from raftlog.machine.serialization import encode_result
 from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import Context, StateMachine
-
-W = TypeVar("W", bound="MachineWrapper")
 
 HASHED_BYTES = 64 << 20
 """The budget of state bytes to encode for one log. The larger a state, the less often it is hashed."""
@@ -66,7 +64,7 @@ class Step(msgspec.Struct, frozen=True, array_like=True):
     took: Micros = 0
     """Processor time; 0 if it was not measured."""
 
-    def differs_from(self, other: "Step") -> bool:
+    def differs_from(self, other: Step) -> bool:
         """Return whether the same command on another replica had a different result or state hash."""
         return self.result != other.result or (
             self.state != other.state and None not in (self.state, other.state)
@@ -136,7 +134,7 @@ class MachineWrapper(StateMachine):
         return self.inner.method_of(body)
 
 
-def subclass_for(machine: StateMachine, wrapper: type[W]) -> Callable[..., W]:
+def subclass_for[W: "MachineWrapper"](machine: StateMachine, wrapper: type[W]) -> Callable[..., W]:
     """Return a subclass of `wrapper` with the class attributes of `machine`, such as its name and version."""
     attributes = ("name", "version", "checked_from", "emits")
     subclass = type(wrapper.__name__, (wrapper,), {name: getattr(machine, name) for name in attributes})

@@ -4,14 +4,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from traceback import walk_tb
 from types import FrameType
-from typing import Final, TypeVar
+from typing import Final
 
 from raftlog.machine.protocols import LogClock
 from raftlog.machine.sandbox.calls import sandbox_of
 from raftlog.machine.state_kinds import access_to
 from raftlog.machine.state_machine import Context, StateMachine
-
-T = TypeVar("T")
 
 _ATOMIC: Final = "raftlog.machine.atomic."
 _TRACKING: Final = "raftlog.machine.tracking."
@@ -25,14 +23,14 @@ _CODECS: Final = (
 _STORING: Final = ("Store._store", "_reject_new_attributes", "Table.__setitem__", "TrackedState._check")
 
 
-def read_states(machines: Sequence[StateMachine], read: Callable[[], T]) -> T:
+def read_states[T](machines: Sequence[StateMachine], read: Callable[[], T]) -> T:
     """Call `read` between two commands. State machines treat it as a query, and undo what it changes."""
     for machine in machines:
         read = partial(access_to(machine).read, read)
     return read()
 
 
-def at_log_time(machine: StateMachine, clock: Context | LogClock, work: Callable[[], T]) -> T:
+def at_log_time[T](machine: StateMachine, clock: Context | LogClock, work: Callable[[], T]) -> T:
     """Call an invariant with the clocks of a query, so that it can compare them with the times in the state."""
     if (sandbox := sandbox_of(type(machine))) is None:
         return work()

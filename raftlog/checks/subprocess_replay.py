@@ -172,7 +172,7 @@ class ReplayProcess:
         self._close_twin()
         self._running_worker.__exit__(kind, error, trace)
 
-    def _started_twin(self) -> "ReplayProcess":
+    def _started_twin(self) -> ReplayProcess:
         if self._twin is None:
             twin = ReplayProcess(self._make, probes=self._probes)
             twin._zone = None

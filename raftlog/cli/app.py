@@ -177,14 +177,12 @@ def run(arguments: list[str]) -> int:
     try:
         code: object = app.main(arguments, prog_name="raftlog", standalone_mode=False, obj=invocation)
         return code if isinstance(code, int) else Exit.OK
-    except (click.Abort, KeyboardInterrupt):
+    except click.Abort, KeyboardInterrupt:
         return Exit.INTERRUPTED
     except hash_seed.RestartWanted as wanted:
         hash_seed.restart(wanted.seed, wanted.flags)
-    except Exception as raised:  # noqa: BLE001 - every error ends as one sentence and an exit code
-        error, invocation = raised, invocation or _new_invocation()
-        if isinstance(raised, ExceptionGroup) and not raised.message and len(raised.exceptions) == 1:
-            error = raised.exceptions[0]  # before 3.11.4, Python wraps an exception that `except*` raises
+    except Exception as error:  # noqa: BLE001 - every error ends as one sentence and an exit code
+        invocation = invocation or _new_invocation()
         # An error in the flags is raised before --json was evaluated.
         invocation.json |= isinstance(error, click.UsageError) and "--json" in arguments
         with suppress(OSError):  # the exit code still reports the failure
@@ -194,7 +192,7 @@ def run(arguments: list[str]) -> int:
         _drop_unwritten_output()
 
 
-def _new_invocation() -> "Invocation":
+def _new_invocation() -> Invocation:
     from raftlog.cli.invocation import Invocation
 
     return Invocation()
@@ -211,7 +209,7 @@ def _drop_unwritten_output() -> None:
             os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
 
 
-def _print_error(error: Exception, invocation: "Invocation") -> None:
+def _print_error(error: Exception, invocation: Invocation) -> None:
     from raftlog.cli.invocation import DEFAULT_ADDRESS, NODES_VARIABLE
     from raftlog.cli.output import print_json
 

@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 from rich.progress import Progress, TaskProgressColumn
@@ -17,8 +17,6 @@ from raftlog.cli.invocation import from_environment
 from raftlog.cli.machines import find_machine
 from raftlog.cli.parameters import FILE
 from raftlog.cli.terminal import print_note, progress
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 _PROGRESS_DELAY = 0.5
 """Seconds that an operation runs before its progress bar appears."""
@@ -78,7 +76,7 @@ _CLASS_OPTIONS = (
 )
 
 
-def reading_options(function: F) -> F:
+def reading_options[F: Callable[..., Any]](function: F) -> F:
     """Add the flags that `open_archive` accepts as keyword arguments to a command."""
     for option in reversed(_CLASS_OPTIONS):
         function = option(function)

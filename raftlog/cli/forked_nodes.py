@@ -64,7 +64,7 @@ def forked_nodes(cluster: LocalCluster) -> Iterator[None]:
 class _Fork:
     """A child process that waits for a `_Start` on its standard input, and then becomes a node."""
 
-    def __init__(self, siblings: Sequence["_Fork"]) -> None:
+    def __init__(self, siblings: Sequence[_Fork]) -> None:
         reader, writer = os.pipe()
         self._code: int | None = None
         self.pid = os.fork()

@@ -18,7 +18,7 @@ def encode_json(value: object) -> bytes:
     """Encode any value as JSON, with base64 for bytes and `repr` for types that JSON lacks."""
     try:
         return msgspec.json.encode(value, enc_hook=repr)
-    except (TypeError, ValueError, RecursionError):  # such as keys that are tuples
+    except TypeError, ValueError, RecursionError:  # such as keys that are tuples
         return msgspec.json.encode(_with_text_keys(value), enc_hook=repr)
 
 

@@ -113,7 +113,7 @@ class NodeOutput:
                         self._write(text)
                     if writer.is_closing():
                         self._write(b"\n")
-            except (OSError, termios.error):
+            except OSError, termios.error:
                 pass
             finally:
                 loop.remove_reader(0)

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from random import Random
 from types import TracebackType
-from typing import Any, Generic, NoReturn, ParamSpec, Protocol, Self, TypeVar, cast, overload
+from typing import Any, NoReturn, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
 from raftlog.client.address_picker import checked_target
 from raftlog.client.client import Client
@@ -76,7 +76,7 @@ class BlockingCalls:
         level: Level | None = None,
         machine: int | None = None,
         idempotency_key: str | None = None,
-    ) -> "BlockingCalls":
+    ) -> BlockingCalls:
         """Return a view of this client with other options, which are those of `Calls.options`."""
         return BlockingCalls(
             self._run,
@@ -85,7 +85,7 @@ class BlockingCalls:
             ),
         )
 
-    def at(self, level: Level) -> "BlockingCalls":
+    def at(self, level: Level) -> BlockingCalls:
         """Return a view of this client whose queries use the consistency level `level`.
 
         Example:
@@ -135,8 +135,8 @@ class BlockingCalls:
     @overload
     def machine(self, machine: str) -> Self: ...
     @overload
-    def machine(self, machine: type[Machine]) -> "BlockingProxy": ...
-    def machine(self, machine: str | type[Machine]) -> "Self | BlockingProxy":
+    def machine(self, machine: type[Machine]) -> BlockingProxy: ...
+    def machine(self, machine: str | type[Machine]) -> Self | BlockingProxy:
         """Select a state machine by name, or return an untyped proxy for a state machine class.
 
         Example:
@@ -256,12 +256,10 @@ class BlockingClient(BlockingCalls):
     @overload
     def watch(
         self, query: QueryWithErrors[..., P, R], /, *args: P.args, **kwargs: P.kwargs
-    ) -> "BlockingStream[R | MachineError]": ...
+    ) -> BlockingStream[R | MachineError]: ...
     @overload
-    def watch(
-        self, query: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs
-    ) -> "BlockingStream[R]": ...
-    def watch(self, query: Method[..., ..., Any], /, *args: Any, **kwargs: Any) -> "BlockingStream[Any]":
+    def watch(self, query: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> BlockingStream[R]: ...
+    def watch(self, query: Method[..., ..., Any], /, *args: Any, **kwargs: Any) -> BlockingStream[Any]:
         """Return an iterator over a query's current result, and then each different result, like `Client.watch`.
 
         The iterator's `get` takes a timeout, and another thread may `close` it.
@@ -278,7 +276,7 @@ class BlockingClient(BlockingCalls):
         start: Position | Now = BEGINNING,
         prefix: str = "",
         until: Callable[[], object] | None = None,
-    ) -> "BlockingSubscription[EventT]":
+    ) -> BlockingSubscription[EventT]:
         """Subscribe to events, like `Client.subscribe`. `start=NOW` means the moment of this call.
 
         The subscription ends when `until()` returns true. `until` is polled ten times a second on the client's
@@ -298,7 +296,7 @@ class BlockingClient(BlockingCalls):
 
         return BlockingSubscription(run, run(enter()))
 
-    def follow(self, make: Callable[[Client], AsyncIterator[T]]) -> "BlockingStream[T]":
+    def follow(self, make: Callable[[Client], AsyncIterator[T]]) -> BlockingStream[T]:
         """Return a blocking iterator over the async iterator that `make` builds from the asyncio client.
 
         Example:
@@ -330,7 +328,7 @@ class BlockingClient(BlockingCalls):
             return Health((str(error),))
         return self._run(client.health(timeout))
 
-    def pipeline(self) -> "BlockingPipeline":
+    def pipeline(self) -> BlockingPipeline:
         """Create a pipeline, whose commands are applied in call order. Enter the pipeline with `with`.
 
         A blocking `call` waits for its result, so use `call_many` to send commands together. See `Client.pipeline`.
@@ -379,7 +377,7 @@ class BlockingPipeline(BlockingCalls):
         self._run(self._pipeline.__aexit__(None, None, None))
 
 
-class BlockingStream(Generic[T]):
+class BlockingStream[T]:
     """A blocking iterator over an async iterator that runs on the client's thread.
 
     One thread iterates, and any thread may call `close`.
@@ -485,7 +483,7 @@ class BlockingSubscription(BlockingStream[EventT]):
             try:
                 # The fetch takes no event, so the position cannot pass an event that nobody has received.
                 await self._fetched(self._subscription._wait_for_event, timeout)
-            except (TimeoutError, asyncio.CancelledError):
+            except TimeoutError, asyncio.CancelledError:
                 self._position_at_timeout = self._subscription.position
                 raise
         return await anext(self._subscription)
@@ -523,7 +521,7 @@ class BlockingSubscription(BlockingStream[EventT]):
             raise StopIteration from None
 
 
-async def _next(stream: AsyncIterator[T]) -> T:
+async def _next[T](stream: AsyncIterator[T]) -> T:
     return await anext(stream)
 
 

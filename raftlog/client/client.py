@@ -27,7 +27,7 @@ from raftlog.client.options import ClientLimits
 from raftlog.client.pipeline import Pipeline
 from raftlog.client.query_watch import QueryWatch
 from raftlog.client.router import Router
-from raftlog.client.subscription import E, Subscription
+from raftlog.client.subscription import Subscription
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
 from raftlog.core.topology import GroupName
 from raftlog.machine.builtin.sessions import LONGEST_TTL, SHORTEST_TTL
@@ -322,10 +322,10 @@ class Client(Calls):
     @overload
     def watch(
         self, query: QueryWithErrors[..., P, R], /, *args: P.args, **kwargs: P.kwargs
-    ) -> "QueryWatch[R | MachineError]": ...
+    ) -> QueryWatch[R | MachineError]: ...
     @overload
-    def watch(self, query: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> "QueryWatch[R]": ...
-    def watch(self, query: Method[..., ..., Any], /, *args: Any, **kwargs: Any) -> "QueryWatch[Any]":
+    def watch(self, query: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> QueryWatch[R]: ...
+    def watch(self, query: Method[..., ..., Any], /, *args: Any, **kwargs: Any) -> QueryWatch[Any]:
         """Return an async iterator over a query's current result, and then each different result: see `QueryWatch`.
 
         Raises:
@@ -364,7 +364,7 @@ class Client(Calls):
             name=self._route_name,
         )
 
-    def subscribe(
+    def subscribe[E: AnyEvent](
         self,
         *kinds: type[E],
         start: Position | Now = BEGINNING,
@@ -532,7 +532,7 @@ def reflected_for(client: Client, method: Call | None = None, body: bytes = b"")
     """Return `Client.reflected` of the group that runs an encoded call, or 0 if no single group does."""
     try:
         engine = client._root._running_router().started_engine(client._route_name, method, body)
-    except (ShardedMachine, NotShardable):
+    except ShardedMachine, NotShardable:
         return 0
     return 0 if engine is None else engine.reflected
 

@@ -45,7 +45,7 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     machine: str | None = None
 
     @classmethod
-    def read(cls, directory: Path) -> "ClusterFile | None":
+    def read(cls, directory: Path) -> ClusterFile | None:
         """Read the cluster file in `directory`. Return None if the file does not exist.
 
         Raises:
@@ -54,7 +54,7 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         path = directory / FILE
         try:
             cluster_file = msgspec.json.decode(decode_text(read_file(path)), type=cls)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         except (OSError, ValueError) as error:
             raise ClusterFailed(f"{path} is not a valid cluster file: {error}") from None
@@ -65,7 +65,7 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return cluster_file
 
     @classmethod
-    def make(cls, directory: Path, nodes: int | None, machine: str | None) -> "ClusterFile":
+    def make(cls, directory: Path, nodes: int | None, machine: str | None) -> ClusterFile:
         """Describe a new cluster on free ports, with three nodes by default. Create the directory, but not the file.
 
         Raises:

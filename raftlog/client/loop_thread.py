@@ -15,7 +15,7 @@ import time
 import weakref
 from collections.abc import Callable, Coroutine
 from functools import cache
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 from raftlog.client.client import ENTERED_TWICE, Client
 from raftlog.transport.client.link import Dialer
@@ -185,7 +185,7 @@ def _loop_class() -> Callable[[], asyncio.AbstractEventLoop]:
     return Loop
 
 
-class _Call(Generic[T]):
+class _Call[T]:
     """A coroutine that runs on the client's thread while another thread waits for its result."""
 
     def __init__(self, work: Coroutine[Any, Any, T]) -> None:

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from copy import copy
 from functools import partial
 from sys import modules
-from typing import Any, Generic, ParamSpec, Self, TypeVar, overload
+from typing import Any, ParamSpec, Self, TypeVar, overload
 
 from raftlog.client.dial_queue import place_to_read
 from raftlog.client.engine import Engine
@@ -110,7 +110,7 @@ class Calls:
         level: Level | None = None,
         machine: int | None = None,
         idempotency_key: str | None = None,
-    ) -> "Calls":
+    ) -> Calls:
         """Return a view of this client with a different deadline, consistency level or machine id.
 
         With an `idempotency_key`, a command is applied once, however often and from whichever process you send it.
@@ -135,7 +135,7 @@ class Calls:
             idempotency_key=self._key if idempotency_key is None else idempotency_key,
         )
 
-    def at(self, level: Level) -> "Calls":
+    def at(self, level: Level) -> Calls:
         """Return a view of this client whose queries use the consistency level `level`.
 
         Example:
@@ -370,8 +370,8 @@ class Calls:
     @overload
     def machine(self, machine: str) -> Self: ...
     @overload
-    def machine(self, machine: type[Machine]) -> "Proxy": ...
-    def machine(self, machine: str | type[Machine]) -> "Self | Proxy":
+    def machine(self, machine: type[Machine]) -> Proxy: ...
+    def machine(self, machine: str | type[Machine]) -> Self | Proxy:
         """Select a state machine by name, or return a proxy for a state machine class.
 
         Unlike `call`, the proxy's methods are not statically typed.
@@ -600,7 +600,7 @@ def _now() -> float:
     return asyncio.get_running_loop().time()
 
 
-class MachineProxy(Generic[R]):
+class MachineProxy[R]:
     """A proxy that exposes a state machine's commands and queries as methods that return `R`.
 
     Each method keeps its signature and docstring, so `help` works on it.
@@ -644,7 +644,7 @@ class Proxy(MachineProxy[Awaitable[Any]]):
         super().__init__(calls.call, machine)
 
 
-def outcome_of(method: Method[..., ..., R], result: Result) -> Outcome[R]:
+def outcome_of[R](method: Method[..., ..., R], result: Result) -> Outcome[R]:
     """Return `Ok` with the decoded value of a result, or the error that the result stands for."""
     try:
         return Ok(decode_result(method, result))

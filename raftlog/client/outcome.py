@@ -1,6 +1,6 @@
 """The outcome of a call as a value, which `Calls.outcome` and `Calls.call_many` return instead of raising errors."""
 
-from typing import Generic, TypeAlias, TypeVar
+from typing import TypeAlias, TypeVar
 
 import msgspec
 
@@ -10,7 +10,7 @@ from raftlog.machine.errors import MachineError
 R = TypeVar("R")
 
 
-class Ok(msgspec.Struct, Generic[R], frozen=True):
+class Ok[R](msgspec.Struct, frozen=True):
     """The result of a successful query, or of a command that was applied and is durable on a majority.
 
     Example:

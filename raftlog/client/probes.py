@@ -52,7 +52,7 @@ class ProbeStreams:
         self._streams: dict[str, ProbeStream] = {}
         self._is_closed = False
 
-    def stream_to(self, address: str) -> "ProbeStream":
+    def stream_to(self, address: str) -> ProbeStream:
         """Return the stream to a node, and dial in the background if necessary. The stream may have ended."""
         if (stream := self._streams.get(address)) is None or stream.may_be_replaced:
             stream = self._streams[address] = ProbeStream(address, self._dialer, self._limits)
@@ -116,7 +116,7 @@ class ProbeStream:
             self._unsent.append((group, on_report))
             self._has_unsent.set()
 
-    def ask_blocking(self, group: GroupId) -> "BlockingProbes | None":
+    def ask_blocking(self, group: GroupId) -> BlockingProbes | None:
         """Send a probe from a caller's thread, and return the borrowed connection.
 
         If no connection is free, return None, and open a further connection in the background.
@@ -150,7 +150,7 @@ class ProbeStream:
         try:
             async with asyncio.timeout(self._limits.dial_timeout) as self._dial_timeout:
                 return await self._dialer.dial(self.address)
-        except (LinkBroken, TimeoutError, BadTlsFiles):
+        except LinkBroken, TimeoutError, BadTlsFiles:
             return None
         finally:
             self._dial_timeout = None
@@ -193,7 +193,7 @@ class ProbeStream:
                         self._sent.popleft()[2], report.groups, strict=True
                     ):
                         on_report(group_report)
-        except (LinkBroken, BadFrame):
+        except LinkBroken, BadFrame:
             pass
         finally:
             self.end()
@@ -229,7 +229,7 @@ class ProbeStream:
                 else:
                     try:
                         link, stream = await dialer.dial_blocking(self.address)
-                    except (LinkBroken, BadTlsFiles):
+                    except LinkBroken, BadTlsFiles:
                         await asyncio.sleep(IDLE_SECONDS)
                     else:
                         admitted_by[BlockingProbes(link, self._loop.time)] = stream
@@ -279,7 +279,7 @@ class BlockingProbes:
                 if report.number == self._number:  # otherwise the late report for an earlier probe
                     self._free.append(True)
                     return report.groups[0]
-        except (LinkBroken, BadFrame):
+        except LinkBroken, BadFrame:
             return None
         self._free.append(True)
         return None

@@ -6,7 +6,7 @@ A poll begins after the last result has arrived, so its result cannot be older, 
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, Generic, NamedTuple, Self, TypeVar, cast
+from typing import Any, NamedTuple, Self, cast
 
 from raftlog.client.engine import Engine
 from raftlog.client.engine.pending_calls import PendingCall
@@ -28,17 +28,15 @@ from raftlog.transport.client.watching import (
 )
 from raftlog.util.units import Duration, to_seconds
 
-R_co = TypeVar("R_co", covariant=True)
-
 
 class _Poll(NamedTuple):
     call: PendingCall
-    answer: "asyncio.Future[Result]"
+    answer: asyncio.Future[Result]
     expires_at: float
     """The deadline by `QueryWatch._waited`."""
 
 
-class QueryWatch(Generic[R_co]):
+class QueryWatch[R_co]:
     """An async iterator over the current result of a query, and then each different result. From `Client.watch`.
 
     - The first result is linearizable.

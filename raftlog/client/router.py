@@ -69,7 +69,7 @@ class Target(NamedTuple):
     """The groups that have the keys after these splits."""
 
     @classmethod
-    def of(cls, groups: Sequence[ServedMachine]) -> "Target":
+    def of(cls, groups: Sequence[ServedMachine]) -> Target:
         return cls(groups[0].group, groups[0].shards, groups[0].machine_name)
 
     @property
@@ -610,7 +610,7 @@ class _SharedStream:
         self.end_reason: str | None = None
         """The reason why the stream ended, or None while it is open."""
 
-    def attach(self, group: GroupId) -> "_GroupLink":
+    def attach(self, group: GroupId) -> _GroupLink:
         group_link = self._group_links[group] = _GroupLink(self, group)
         return group_link
 

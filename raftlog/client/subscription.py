@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from random import Random
 from types import TracebackType
-from typing import Any, Generic, Protocol, Self, TypeVar
+from typing import Any, Protocol, Self
 
 import msgspec
 
@@ -60,11 +60,10 @@ from raftlog.util.fork_safety import check_same_process, fork_count
 
 _POLL_SECONDS = 0.1
 _LOOKUP_RETRY_SECONDS = 0.5
-E = TypeVar("E", bound=AnyEvent, covariant=True)
 _NO_RESPONSE = NodeFailure()
 
 
-class Batch(msgspec.Struct, Generic[E], frozen=True):
+class Batch[E: AnyEvent](msgspec.Struct, frozen=True):
     """Events that arrived together. The events of one command are always in the same batch."""
 
     events: tuple[E, ...]
@@ -75,7 +74,7 @@ class Batch(msgspec.Struct, Generic[E], frozen=True):
     """The position from which to resume after this batch."""
 
 
-class Subscription(Generic[E]):
+class Subscription[E: AnyEvent]:
     """An async iterator over committed events, each delivered once and in log order.
 
     Events are read only while the subscriber waits for one, so a slow subscriber delays nobody else. Waiting has no
@@ -376,7 +375,7 @@ class Subscription(Generic[E]):
             self._on_response()
             if frame is not None:
                 return decode_events_frame(frame)
-        except (LinkBroken, BadFrame, TimeoutError):
+        except LinkBroken, BadFrame, TimeoutError:
             pass
         except asyncio.CancelledError:
             await (

@@ -89,14 +89,14 @@ class NodeFailure(NamedTuple):
     lacks_replica: bool = False
 
     @classmethod
-    def of_error(cls, error: Exception) -> "NodeFailure":
+    def of_error(cls, error: Exception) -> NodeFailure:
         """Return the failure for an error of a link."""
         if isinstance(error, LinkFull):
             return cls(limit=str(error))
         return cls(denial=str(error)) if isinstance(error, LinkDenied) else cls()
 
     @classmethod
-    def of_refusal(cls, refused: EventsFrame | ShardEvents, history: str) -> "NodeFailure":
+    def of_refusal(cls, refused: EventsFrame | ShardEvents, history: str) -> NodeFailure:
         """Return the failure for a response that does not continue the stream of this history."""
         return cls(
             first=refused.next.in_history(history) if refused.gone else None,

@@ -54,7 +54,7 @@ class Code(msgspec.Struct, frozen=True, array_like=True):
     """
     environment: Surroundings | None = None
     """The libraries, the data files and the release's name. None below `NAMES_ENVIRONMENT`, and outside a node."""
-    former: "Code | None" = None
+    former: Code | None = None
     """The identity that release 0.5.0 gives the same sources, if that is another. No log holds this field."""
 
     def __str__(self) -> str:
@@ -71,26 +71,26 @@ class Code(msgspec.Struct, frozen=True, array_like=True):
         """The names of the modules, and of the items of the environment."""
         return {name for name, _ in (*self.modules, *(self.environment or ()))}
 
-    def may_run(self, in_force: "Code") -> bool:
+    def may_run(self, in_force: Code) -> bool:
         """Return whether a node with this code may run the entries of the code `in_force`."""
         if self.former is not None and in_force.environment is None and self.former.may_run(in_force):
             return True
         return self.logic == in_force.logic and self.differences(in_force) <= set(in_force.per_host)
 
-    def differences(self, other: "Code") -> set[str]:
+    def differences(self, other: Code) -> set[str]:
         """Return the names of the parts that differ, or that only one of the two codes has."""
         return self.differing_modules(other) | self.differing_environment(other)
 
-    def differing_modules(self, other: "Code") -> set[str]:
+    def differing_modules(self, other: Code) -> set[str]:
         return {name for name, _ in set(self.modules) ^ set(other.modules)}
 
-    def differing_environment(self, other: "Code") -> set[str]:
+    def differing_environment(self, other: Code) -> set[str]:
         """Return the items that differ. An environment that is not named differs from none."""
         if self.environment is None or other.environment is None:
             return set()
         return {name for name, _ in set(self.environment) ^ set(other.environment)}
 
-    def at_level(self, level: int) -> "Code":
+    def at_level(self, level: int) -> Code:
         """Return this code as the nodes of a feature level know it."""
         if level >= NAMES_ENVIRONMENT:
             return self
@@ -115,7 +115,7 @@ class Marked(msgspec.Struct, frozen=True, array_like=True):
     serializer: int = 0
     """A hash of the release, if the class has a ready-made base. States are comparable only if this is equal."""
 
-    def difference(self, other: "Marked") -> str:
+    def difference(self, other: Marked) -> str:
         """Return "results" or "state" if these digests contradict those of the same mark in `other`, or else ""."""
         if self.index != other.index:
             return ""
@@ -124,7 +124,7 @@ class Marked(msgspec.Struct, frozen=True, array_like=True):
                 return "results"
         return "state" if self.can_compare_state(other) and self.state != other.state else ""
 
-    def can_compare_state(self, other: "Marked") -> bool:
+    def can_compare_state(self, other: Marked) -> bool:
         """Return whether both have a digest of the state from the same serializer."""
         return self.serializer == other.serializer and None not in (self.state, other.state)
 

@@ -96,7 +96,7 @@ class StateVerdict(msgspec.Struct, frozen=True, array_like=True):
     by_quorum: bool
     """True if a quorum shares the leader's state. False if no quorum agrees on any state, so the leader's wins."""
 
-    def to_finding(self, node: NodeId) -> "WrongStateRecord":
+    def to_finding(self, node: NodeId) -> WrongStateRecord:
         """Return this verdict as a record that the state of the follower `node` was wrong."""
         return WrongStateRecord(Difference(node, self.first, self.last, self.parts), self.by_quorum)
 
@@ -185,7 +185,7 @@ class Digests:
         self._recent.clear()
         self._aligned.clear()
 
-    def copy(self) -> "Digests":
+    def copy(self) -> Digests:
         duplicate = Digests()
         duplicate.latest, duplicate._recent, duplicate._aligned = (
             self.latest,

@@ -92,7 +92,7 @@ class AuthenticatedCommand(Command, frozen=True, forbid_unknown_fields=False):
     """The id that the command's idempotency key would have if its caller had not used HTTP. Only nodes set this."""
 
     @classmethod
-    def of(cls, command: Command, caller: int, by_admin: bool) -> "AuthenticatedCommand":
+    def of(cls, command: Command, caller: int, by_admin: bool) -> AuthenticatedCommand:
         """Return `command` with this sender, in place of any sender that the client has claimed."""
         return cls(
             command.client_id,

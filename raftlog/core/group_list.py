@@ -117,7 +117,7 @@ class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, d
         groups = self.topology.groups if self.splits else ()
         return frozenset(group.id for group in groups if group.is_empty_parent)
 
-    def without(self, groups: Collection[GroupId]) -> "GroupList":
+    def without(self, groups: Collection[GroupId]) -> GroupList:
         """Return a copy that lacks these groups. `changes` stays the same."""
         return msgspec.structs.replace(
             self, groups=tuple(each for each in self.groups if each.id not in groups)
@@ -188,9 +188,7 @@ class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, d
         known = self.topology.find(group) if self.is_splitting else None
         return known is None or known.role is not GroupRole.FUTURE_CHILD
 
-    def with_placements(
-        self, placements: Mapping[GroupId, Placement], policy: PlacementPolicy
-    ) -> "GroupList":
+    def with_placements(self, placements: Mapping[GroupId, Placement], policy: PlacementPolicy) -> GroupList:
         """Return a copy with these placements and this policy. `changes` stays the same."""
         groups = (
             msgspec.structs.replace(group, placement=placements[group.id])
@@ -200,7 +198,7 @@ class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, d
         )
         return msgspec.structs.replace(self, groups=tuple(groups), custom_policy=policy)
 
-    def restored_on(self, cluster: ClusterId, nodes: Mapping[GroupId, Collection[NodeId]]) -> "GroupList":
+    def restored_on(self, cluster: ClusterId, nodes: Mapping[GroupId, Collection[NodeId]]) -> GroupList:
         """Return the first list of a cluster that was restored from a backup with this list.
 
         `nodes` has the nodes onto which each placed group was restored. The placer corrects their number later.

@@ -87,7 +87,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
             raise ValueError(f"demoted in the membership, but not outgoing-only voters: {sorted(misplaced)}")
 
     @classmethod
-    def of_voters(cls, members: Sequence[Member]) -> "Membership":
+    def of_voters(cls, members: Sequence[Member]) -> Membership:
         """Return a membership in which all these members vote. They must be sorted by id."""
         voters = (
             msgspec.structs.replace(member, promote_when_ready=False, replaces=None) for member in members

@@ -23,7 +23,7 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
     vote: NodeId | None = None
     commit: Index = 0
 
-    def later_of(self, other: "HardState") -> "HardState":
+    def later_of(self, other: HardState) -> HardState:
         """Return the later of two hard states that the same node wrote."""
         own_key = self.term, self.vote is not None, self.commit
         return self if own_key >= (other.term, other.vote is not None, other.commit) else other

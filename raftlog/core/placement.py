@@ -70,14 +70,14 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Whether an operator has chosen the nodes, so that balancing leaves the group alone. Needs `STEERS_MOVES`."""
 
     @classmethod
-    def on(cls, nodes: Collection[NodeId], *, replicas: int, leader: NodeId, epoch: int) -> "Placement":
+    def on(cls, nodes: Collection[NodeId], *, replicas: int, leader: NodeId, epoch: int) -> Placement:
         """Return the placement of a group that begins on these nodes."""
         ids = tuple(sorted(nodes))
         holders = tuple(Holder(node, epoch) for node in ids)
         return cls(replicas=replicas, nodes=ids, wanted=ids, holders=holders, leader=leader, epoch=epoch)
 
     @classmethod
-    def of_existing(cls, membership: Membership, *, replicas: int, leader: NodeId, epoch: int) -> "Placement":
+    def of_existing(cls, membership: Membership, *, replicas: int, leader: NodeId, epoch: int) -> Placement:
         """Return the first placement of a group that is on all nodes. Its first move removes the learners."""
         voters, holders = membership.voters, tuple(Holder(node, 0) for node in membership.ids)
         return cls(
@@ -104,7 +104,7 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """Return the `Holder.since` of a node's replica, or None if the node has no replica."""
         return next((holder.since for holder in self.holders if holder.node == node), None)
 
-    def moved_to(self, wanted: Collection[NodeId], epoch: int) -> "Placement":
+    def moved_to(self, wanted: Collection[NodeId], epoch: int) -> Placement:
         """Return the placement with other wanted nodes. This also redirects or cancels a move in progress."""
         added = (Holder(node, epoch) for node in wanted if self.since(node) is None)
         holders = tuple(sorted((*self.holders, *added)))
@@ -112,7 +112,7 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             self, wanted=tuple(sorted(wanted)), holders=holders, epoch=epoch, is_moving=True
         )
 
-    def finished(self, floor: EntryId, epoch: int) -> "Placement":
+    def finished(self, floor: EntryId, epoch: int) -> Placement:
         """Return the placement once the wanted nodes are the group's only members, as of the entry `floor`."""
         holders = tuple(holder for holder in self.holders if holder.node in self.wanted)
         return msgspec.structs.replace(

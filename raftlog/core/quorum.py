@@ -63,7 +63,7 @@ class Quorum(msgspec.Struct, frozen=True, dict=True):
     outgoing: Majority
 
     @staticmethod
-    def of(incoming: Iterable[NodeId], outgoing: Iterable[NodeId] = ()) -> "Quorum":
+    def of(incoming: Iterable[NodeId], outgoing: Iterable[NodeId] = ()) -> Quorum:
         """Return the quorum of these voter ids, which may be in any order."""
         return _quorum_of(tuple(incoming), tuple(outgoing))
 

@@ -35,7 +35,7 @@ class GroupRole(Enum):
     """A new shard that has only an id so far."""
 
     @staticmethod
-    def of_numbers(shard: int, shards: int) -> "GroupRole":
+    def of_numbers(shard: int, shards: int) -> GroupRole:
         """Return the role that a group's own record implies, regardless of splits and of other groups."""
         return GroupRole.SHARD if shards else GroupRole.ATTACHED if shard else GroupRole.WHOLE
 
@@ -65,7 +65,7 @@ class Group(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """Whether a split of the state machine has started children."""
 
     @classmethod
-    def of(cls, id: int, name: str, shard: int = 0, shards: int = 0, class_name: str = "") -> "Group":
+    def of(cls, id: int, name: str, shard: int = 0, shards: int = 0, class_name: str = "") -> Group:
         """Describe a group by its own record. A `Topology` adds what follows from splits and from other groups."""
         parts, role = GroupName.parse(name), GroupRole.of_numbers(shard, shards)
         if parts.layout_suffix:
@@ -114,7 +114,7 @@ class Group(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         """The name that no split changes, such as `carts~4.1`."""
         return _name_in(layout_name(self.machine_name, self.shards), self.shard, self.shards)
 
-    def covers(self, other: "Group") -> bool:
+    def covers(self, other: Group) -> bool:
         """Return whether all keys of another group of the same state machine are or were in this group."""
         return other.shards >= self.shards and other.shard % (self.shards or 1) == self.shard
 
@@ -164,7 +164,7 @@ class Topology:
                 self._by_layout.setdefault(group.layout, []).append(group)
 
     @classmethod
-    def of_status(cls, entries: Iterable[StatusEntry]) -> "Topology":
+    def of_status(cls, entries: Iterable[StatusEntry]) -> Topology:
         """Build the topology of `StatusReply.machines`. A status has roles and keys, but no seals or ancestors."""
 
         def describe(entry: StatusEntry) -> Group:
@@ -179,7 +179,7 @@ class Topology:
         splits: Iterable[Split],
         names: Mapping[GroupId, str] = {},
         shards_of: Callable[[GroupId], int] = lambda group: 0,
-    ) -> "Topology":
+    ) -> Topology:
         """Build the topology of all groups that an archive's files name or imply, including removed groups.
 
         Args:
@@ -413,7 +413,7 @@ class GroupName(NamedTuple):
     """`.3` for `carts.3`, and empty for `carts`."""
 
     @classmethod
-    def parse(cls, name: str) -> "GroupName":
+    def parse(cls, name: str) -> GroupName:
         layout, dot, number = name.partition(".")
         machine_name, tilde, shards = layout.partition("~")
         return cls(machine_name, tilde + shards, dot + number)

@@ -172,11 +172,11 @@ class Versions(msgspec.Struct, frozen=True, array_like=True):
     command_version: int = 1
     """The state machine's `StateMachine.version`. Commands of a later version are kept out of the log."""
 
-    def covers(self, other: "Versions") -> bool:
+    def covers(self, other: Versions) -> bool:
         """Return whether a node with these versions supports everything that `other` requires."""
         return self.level >= other.level and self.command_version >= other.command_version
 
-    def raised_to(self, other: "Versions") -> "Versions":
+    def raised_to(self, other: Versions) -> Versions:
         """Return the field-by-field maximum of these versions and `other`."""
         return Versions(max(self.level, other.level), max(self.command_version, other.command_version))
 
@@ -216,7 +216,7 @@ class Versions(msgspec.Struct, frozen=True, array_like=True):
             "upgrade every node first (`raftlog docs upgrading`)"
         )
 
-    def why_unsupported(self, needs: "Versions") -> str:
+    def why_unsupported(self, needs: Versions) -> str:
         """Return why a node with these versions cannot serve a group that `needs` others, or an empty string."""
         if self.level < needs.level:
             return (

@@ -65,7 +65,7 @@ class Part(msgspec.Struct, frozen=True, array_like=True):
     """A field or parameter, or the items, keys or values of a container."""
 
     name: str
-    alternatives: "tuple[Layout, ...]"
+    alternatives: tuple[Layout, ...]
     defaults: tuple[bytes, ...] = ()
     """The encodings of the default, which depend on the enclosing types. Empty if there is no constant default."""
 

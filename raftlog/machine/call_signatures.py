@@ -149,7 +149,7 @@ class Signatures:
             return ""
         try:
             path = find_ignored_field(body, call.layout, name, removed)
-        except (ValueError, TypeError, RecursionError):
+        except ValueError, TypeError, RecursionError:
             return ""
         # A further parameter is not ignored: it fails the call.
         return "" if path.removeprefix(f"{name}/").isdigit() else path
@@ -202,5 +202,5 @@ def name_in(body: bytes) -> str:
     """Return the name of the method that `body` calls, without decoding the arguments; empty if there is none."""
     try:
         return read_call_name(body).wire_id
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return ""

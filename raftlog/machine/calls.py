@@ -3,7 +3,7 @@
 Clients use this module for every call. Servers use it for calls that arrive over HTTP or from front ends.
 """
 
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from raftlog.machine.call_errors import ArgumentsRefused, InvalidArgument, call_error
 from raftlog.machine.method import Call, Method, QueryMethod
@@ -11,11 +11,8 @@ from raftlog.machine.result import Kind, Refusal, Result
 from raftlog.machine.typed_machine import INVALID_ARGUMENT, Machine, machine_methods
 from raftlog.machine.values.validation import InvalidValue
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
-
-def encode_call(method: Method[..., P, R], *args: P.args, **kwargs: P.kwargs) -> bytes:
+def encode_call[**P, R](method: Method[..., P, R], *args: P.args, **kwargs: P.kwargs) -> bytes:
     """Encode a command or query with its arguments.
 
     Raises:
@@ -54,17 +51,17 @@ def not_a_method_error(value: object) -> TypeError:
     )
 
 
-def is_query(method: Method[..., P, R]) -> bool:
+def is_query[**P, R](method: Method[..., P, R]) -> bool:
     """Return whether a method is a query, which one node answers without writing to the log."""
     return isinstance(method, QueryMethod)
 
 
-def version_of(method: Method[..., P, R]) -> int:
+def version_of[**P, R](method: Method[..., P, R]) -> int:
     """Return the `machine_version` to send with calls of a method: the version of the class that defines it."""
     return method.call.version
 
 
-def decode_result(method: Method[..., P, R], result: Result) -> R:
+def decode_result[**P, R](method: Method[..., P, R], result: Result) -> R:
     """Decode a result, and return the method's return value.
 
     Raises:

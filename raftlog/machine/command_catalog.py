@@ -50,7 +50,7 @@ def is_catalog(encoded: bytes) -> bool:
     """Return whether every node can decode these bytes as a catalog, however deep its stack is at that moment."""
     try:
         decode_catalog(encoded)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return not is_nested_deeper(encoded, _MAX_DEPTH)
 
@@ -145,7 +145,7 @@ def unknown_part(calls: Mapping[str, list[Shape]], body: bytes) -> str | None:
     """
     try:
         wire_id, *arguments = split_call(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     shapes = calls.get(wire_id) if isinstance(wire_id, str) else None
     if shapes is None:

@@ -33,7 +33,7 @@ class StableName(str):
     __slots__ = ()
 
     @classmethod
-    def of(cls, machine_name: str, shard: int, shards: int) -> "StableName":
+    def of(cls, machine_name: str, shard: int, shards: int) -> StableName:
         return cls(shard_name(layout_name(machine_name_in(machine_name), shards), shard))
 
     @property
@@ -137,7 +137,7 @@ class MachineDirectory(msgspec.Struct, frozen=True, dict=True):
         return msgspec.msgpack.encode(msgspec.structs.replace(self, machines=tuple(machines)))
 
     @classmethod
-    def decode(cls, encoded: bytes) -> "MachineDirectory":
+    def decode(cls, encoded: bytes) -> MachineDirectory:
         """Decode a directory that a node has sent. Raises msgspec.DecodeError."""
         directory = msgspec.msgpack.decode(encoded, type=cls)
         machines = (machine for machine in directory.machines if machine.classes != _PLACEHOLDER_CLASSES)

@@ -67,8 +67,6 @@ class MachineError(Portable, Exception):
         has_own_init = "__init__" in vars(cls)
         adds_fields = any("ClassVar" not in str(kind) for kind in annotations_of(cls).values())
         generates_init = not has_own_init and (adds_fields or (bool(cls._fields) and cls._parameters is None))
-        if not generates_init and not cls.__doc__:  # Python 3.11.2 fails to derive one from a built-in base
-            cls.__doc__ = f"{cls.__name__}()"
         dataclasses.dataclass(eq=False, init=generates_init, repr=generates_init)(cls)
         cls._fields = _field_names(cls)
         # If `__init__` does more than set the fields, send its arguments, so that the client can call it again.
@@ -157,7 +155,7 @@ def _own_encoder(error: type[MachineError]) -> Callable[[Any], bytes] | None:
     """Return the encoder for an error's name and values, or None if msgspec encodes them."""
     try:
         return own_encoder(GenericAlias(tuple, (str, *(kind for _, kind, _ in sent_fields(error)))), RESULTS)
-    except (NameError, TypeError):  # the subclasses of a declared error are not validated
+    except NameError, TypeError:  # the subclasses of a declared error are not validated
         return None
 
 
@@ -211,7 +209,7 @@ def error_decoder(errors: Sequence[type[MachineError]], where: str) -> Callable[
     return read
 
 
-def _encoding_of(error: type[MachineError]) -> "_ErrorEncoding":
+def _encoding_of(error: type[MachineError]) -> _ErrorEncoding:
     """Return the wire format of an error class. Many methods declare the same errors, so the class keeps its format."""
     if (encoding := vars(error).get("_wire_format")) is None:
         encoding = _ErrorEncoding(error)

@@ -102,7 +102,7 @@ class Position(msgspec.Struct, frozen=True, order=True, array_like=True, dict=Tr
         return history
 
     @property
-    def shards(self) -> "tuple[Position, ...]":
+    def shards(self) -> tuple[Position, ...]:
         """The position in each shard's stream. Empty for a position in a single stream.
 
         With hundreds of shards, the text can exceed HTTP's header limit of 8 KB: stream each shard separately then.
@@ -114,14 +114,14 @@ class Position(msgspec.Struct, frozen=True, order=True, array_like=True, dict=Tr
         return shards
 
     @classmethod
-    def of_shards(cls, shards: "Sequence[Position]") -> Self:
+    def of_shards(cls, shards: Sequence[Position]) -> Self:
         """Combine the positions in all shards of a state machine, each with its history, in the order of the shards."""
         position = cls(*map(sum, zip(*map(msgspec.structs.astuple, shards), strict=True)))
         history = _joint_history(tuple([shard.history for shard in shards]))
         vars(position).update(shards=tuple(shards), history=history)
         return position
 
-    def has_reached(self, other: "Position") -> bool:
+    def has_reached(self, other: Position) -> bool:
         """Return whether this position is at or after `other`, in every shard that both positions concern.
 
         Both must be positions of one state machine, which may have been split between them.

@@ -65,7 +65,7 @@ class Delivery:
         result: R = await self._send(self._machine, method, args, kwargs)
         return result
 
-    def machine(self, name: str) -> "Delivery":
+    def machine(self, name: str) -> Delivery:
         """Return the same delivery, with calls that go to another state machine of the cluster.
 
         Example:

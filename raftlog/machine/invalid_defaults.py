@@ -103,7 +103,7 @@ def _lenient(annotation: Any, strict: Callable[[Any], Any]) -> Callable[[bytes],
 def _stand_in(default: object) -> Raw:
     try:
         return Raw(encode(default))
-    except (TypeError, OverflowError):
+    except TypeError, OverflowError:
         return Raw(encode(msgspec.msgpack.Ext(0, b"")))  # no accepted type decodes an extension
 
 

@@ -164,7 +164,7 @@ def parse_json(content: bytes) -> Any:
         raise BadJson(f"not JSON: {error}") from None
     except RecursionError:
         raise BadJson("the JSON is nested too deeply") from None
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         raise BadJson("the JSON has a number with too many digits") from None
 
 
@@ -196,7 +196,7 @@ class_form: Callable[[type], Form] = cache(form_of)
 
 
 @cache
-def error_form(error: type[MachineError]) -> "RecordForm":
+def error_form(error: type[MachineError]) -> RecordForm:
     """Return the JSON form of a declared error's fields, which `write` takes as a dict."""
     fields = (
         [Member(name, name, form_of(kind)) for name, kind, _ in sent_fields(error)] if error._fields else []
@@ -786,7 +786,7 @@ class _Text(_Scalar):
         _utf8(data)
         try:
             return self._parse(data)
-        except (ValueError, LookupError):
+        except ValueError, LookupError:
             raise self._mismatch(data) from None
 
     def write(self, value: Any) -> Any:

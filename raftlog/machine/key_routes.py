@@ -6,7 +6,7 @@ from contextlib import suppress
 from enum import Enum
 from itertools import islice
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any
 from uuid import UUID
 
 import msgspec
@@ -19,8 +19,6 @@ from raftlog.machine.shard_key import NotShardable, shard_of_key
 from raftlog.machine.sharding import MalformedCall, call_in
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
-
-T = TypeVar("T")
 
 ANY_SHARDS = 1 << 64
 """A number of shards at which the shard of a key is its whole hash, so that no two keys share a shard by luck."""
@@ -151,7 +149,7 @@ def _dict_keys(value: object, place: str, depth: int) -> Iterator[tuple[str, Any
         yield from islice(_dict_keys(value[key], f"{place}[]", depth - 1), _MAX_STATE_KEYS)
 
 
-def last_of(items: Collection[T], count: int) -> list[T]:
+def last_of[T](items: Collection[T], count: int) -> list[T]:
     """Return the last items of a collection, without reading all rows if it belongs to a table."""
     if isinstance(items, Reversible):
         return list(islice(reversed(items), count))[::-1]

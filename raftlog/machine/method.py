@@ -73,7 +73,7 @@ ADAPTED = 1
 """The bit that a caller adds to a node's signature, for a call that it has rewritten for that signature."""
 
 
-class Method(Generic[Direct, Wire, R_co]):
+class Method(Generic[Direct, Wire, R_co]):  # noqa: UP046 - its variance cannot be inferred
     """A command or query of a state machine.
 
     On an instance it is an ordinary method: `Counter().add(3)` runs it. On the class it identifies the call:
@@ -124,7 +124,7 @@ class Method(Generic[Direct, Wire, R_co]):
     def __get__(self, instance: object, owner: type) -> Callable[Direct, R_co]: ...
     def __get__(
         self, instance: object | None, owner: type
-    ) -> "Method[Direct, Wire, R_co] | Callable[Direct, R_co]":
+    ) -> Method[Direct, Wire, R_co] | Callable[Direct, R_co]:
         return self if instance is None else MethodType(self._function_for(instance), instance)
 
     def _function_for(self, machine: object) -> Callable[..., R_co]:
@@ -164,7 +164,7 @@ class Method(Generic[Direct, Wire, R_co]):
         return f"<{type(self).__name__} {self.function.__qualname__}>"
 
     @cached_property
-    def call(self) -> "Call":
+    def call(self) -> Call:
         """The encoding of this method's calls. It is available once the class is fully defined."""
         if self._owner is None:
             raise MachineRefused(f"{self.function.__qualname__} does not belong to a subclass of Machine")
@@ -176,7 +176,7 @@ class Method(Generic[Direct, Wire, R_co]):
             self.errors = self.call.errors = (*self.errors, error)
             self.call.decode_error = error_decoder(self.errors, self.call.where)
 
-    def without_conversion(self) -> "Method[Direct, Wire, R_co]":
+    def without_conversion(self) -> Method[Direct, Wire, R_co]:
         """Return the method to call with arguments that are already converted. The node still checks them."""
         if not self.call.has_rules:
             return self
@@ -199,7 +199,7 @@ class QueryWithErrors(QueryMethod[Direct, Wire, R_co]):
     """For type checkers, a query that declares errors. A watch yields those too."""
 
 
-def as_transaction(
+def as_transaction[R](
     function: Callable[..., R], method: Method[..., ..., Any] | None = None
 ) -> Callable[..., R]:
     """Wrap a hook, or the function of `method`, so that a direct call on a plain instance is a transaction."""
@@ -248,11 +248,11 @@ class _QueryWithErrorsDecorator(Protocol):
 
 
 @overload
-def command(
+def command[S, **P, R](
     function: Callable[Concatenate[S, Context, P], R], /
 ) -> CommandMethod[Concatenate[Context, P], P, R]: ...
 @overload
-def command(function: Callable[Concatenate[S, P], R], /) -> CommandMethod[P, P, R]: ...
+def command[S, **P, R](function: Callable[Concatenate[S, P], R], /) -> CommandMethod[P, P, R]: ...
 @overload
 def command(
     *,
@@ -339,7 +339,7 @@ def command(
 
 
 @overload
-def query(function: Callable[Concatenate[S, P], R], /) -> QueryMethod[P, P, R]: ...
+def query[S, **P, R](function: Callable[Concatenate[S, P], R], /) -> QueryMethod[P, P, R]: ...
 @overload
 def query(
     *,
@@ -562,7 +562,7 @@ class Call:
         body = self.encode(*self.rules.convert(arguments))
         try:
             decoded = self.decode(body)
-        except (ValueError, LookupError):  # the node explains the mismatch
+        except ValueError, LookupError:  # the node explains the mismatch
             return body
         self.rules.check(decoded)
         return body

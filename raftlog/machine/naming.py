@@ -28,7 +28,7 @@ class MachineFlag(NamedTuple):
     """The class as `module:Class`."""
 
     @classmethod
-    def parse(cls, text: str) -> "MachineFlag":
+    def parse(cls, text: str) -> MachineFlag:
         """Parse `[NAME=]MACHINE`, where MACHINE is `module:Class` or a short name. Nothing is validated."""
         name, _, spec = (part.strip() for part in text.rpartition("="))
         return cls(name.lower(), SHORT_NAMES.get(spec.lower(), spec))

@@ -7,7 +7,7 @@ import dataclasses
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cache, partial
-from typing import Annotated, Any, ParamSpec, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 
@@ -23,9 +23,6 @@ from raftlog.machine.values.object_fields import SCALAR_TYPES, ObjectChecker
 from raftlog.machine.values.type_tree import is_native, type_tree
 from raftlog.machine.values.validation import InvalidValue, build_from_input, has_rules
 from raftlog.util.text import decode_text
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 def encode_objects(method: Method[..., ..., Any], arguments: Mapping[str, object]) -> dict[str, bytes]:
@@ -184,7 +181,7 @@ def result_form(method: Method[..., ..., Any]) -> Form:
     return form_of(method.call.result_type)
 
 
-def plain_value(method: Method[..., P, R], value: R) -> object:
+def plain_value[**P, R](method: Method[..., P, R], value: R) -> object:
     """Prepare a method's return value for JSON encoding, so that private fields are included."""
     if not method.call.has_native_result:
         return result_form(method).write(value)
@@ -207,5 +204,5 @@ def plain_field(annotation: Any, value: object) -> object:
 def _parse_json_or_none(text: bytes) -> Any:
     try:
         return msgspec.json.decode(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None

@@ -6,9 +6,8 @@ class or from another ready-made state machine, or makes a request ambiguous.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
-T = TypeVar("T")
 Release: TypeAlias = tuple[int, ...]
 
 ORIGINAL: Final[Release] = (0, 2)
@@ -119,7 +118,7 @@ def added_in(module: str, name: str) -> Release:
     return _RELEASES.get((module, name), UNLISTED if module in MEMBERS else ORIGINAL)
 
 
-def oldest(candidates: Sequence[T], release_of: Callable[[T], Release]) -> list[T]:
+def oldest[T](candidates: Sequence[T], release_of: Callable[[T], Release]) -> list[T]:
     """Return the candidates that have the earliest release, in their order."""
     earliest = min(map(release_of, candidates), default=ORIGINAL)
     return [candidate for candidate in candidates if release_of(candidate) == earliest]

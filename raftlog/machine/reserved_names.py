@@ -113,7 +113,7 @@ def _private_data_uses(function: Any) -> Iterator[dis.Instruction]:
         return
     for load, use in pairwise(dis.get_instructions(function)):
         loaded = load.argval[-1:] if isinstance(load.argval, tuple) else (load.argval,)
-        # From Python 3.12 on, LOAD_ATTR loads methods too, and then says so.
+        # LOAD_ATTR loads methods too, and then says so.
         is_call = use.opname == "LOAD_METHOD" or (use.opname == "LOAD_ATTR" and "NULL|self" in use.argrepr)
         if (is_call or use.opname == "STORE_ATTR") and use.argval in _PRIVATE_DATA and loaded == ("self",):
             yield use

@@ -124,7 +124,7 @@ class ShardNumbers(msgspec.Struct, frozen=True):
         """Return whether a key of a `ByKey` attribute belongs to another shard. False if no call can have the key."""
         try:
             return shard_of_entry(key, self.shards) != self.shard
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return False
 
     def check(self, place: str, key: object) -> None:
@@ -205,7 +205,7 @@ class _Path:
     def __init__(self, path: str) -> None:
         self.__dict__[""] = path  # no parameter can have this name
 
-    def __getattr__(self, name: str) -> "_Path":
+    def __getattr__(self, name: str) -> _Path:
         return _Path(f"{self.__dict__['']}.{name}".lstrip("."))
 
     def __bool__(self) -> bool:

@@ -124,7 +124,7 @@ def call_in(machine: type[StateMachine], body: bytes) -> Call:
     """Return the method that `body` calls, in the class or its predecessors. Raises MalformedCall."""
     try:
         wire_id = _decode_head(body).wire_id
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise MalformedCall(f"this is no call of {machine.name}") from None
     version: Any = machine
     while hasattr(version, "_commands"):

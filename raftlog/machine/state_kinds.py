@@ -196,7 +196,7 @@ class StateAccess:
     ) -> None:
         """Let the next restore skip the rows whose shard keys `owns` denies."""
 
-    def misplaced_rows(self, names: Collection[str], shard: int, shards: int) -> "dict[str, MisplacedRows]":
+    def misplaced_rows(self, names: Collection[str], shard: int, shards: int) -> dict[str, MisplacedRows]:
         """Return a watcher of each table's keys, which begins to watch at the first call."""
         return {}
 
@@ -240,7 +240,7 @@ class MisplacedRows(Protocol):
     def __call__(self, key: bytes, exists: bool) -> None:
         """Record that a key was added or removed."""
 
-    def scan(self) -> Generator[list[bytes], None, None]:
+    def scan(self) -> Generator[list[bytes]]:
         """Return the misplaced keys in each batch of the present rows. Any thread may read them during later calls."""
         ...
 
@@ -280,7 +280,7 @@ def prepare_calls(machine: StateMachine, *, only_restored: bool = False) -> None
         state.settle(inner)
 
 
-def run_hook(machine: StateMachine, context: Context, hook: Callable[..., T], *args: object) -> T:
+def run_hook[T](machine: StateMachine, context: Context, hook: Callable[..., T], *args: object) -> T:
     """Run code of an instance that is no command, but may change the state, as one transaction."""
     state = idle_state(inner := unwrapped_machine(machine))
     return hook(*args) if state is None else state.run_command(inner, (context,), hook, *args)
@@ -295,7 +295,7 @@ def digest_writes(machine: StateMachine, *, of_all: bool = False) -> int:
     return 0 if state is None else state.take_digest(inner, of_all=of_all)
 
 
-def for_other_threads(machine: T) -> T:
+def for_other_threads[T](machine: T) -> T:
     """Return an instance whose attributes may be read while a command runs.
 
     Reading an atomic instance would join the running transaction, which could then store an outdated value.

@@ -557,14 +557,14 @@ class StateMachine(ABC):
 
     _state: ClassVar[ClassState | None] = None
     """The serializer of the annotated attributes; None if the class serializes its state itself."""
-    _predecessor: ClassVar[type["StateMachine"] | None] = None
+    _predecessor: ClassVar[type[StateMachine] | None] = None
     """The previous version of the class, which runs until the cluster reaches this class's version."""
 
     def __init_subclass__(
         cls,
         *,
         emits: Sequence[type[AnyEvent]] | None = None,
-        predecessor: type["StateMachine"] | None = None,
+        predecessor: type[StateMachine] | None = None,
     ) -> None:
         """Validate a subclass, and record its class keywords.
 
@@ -595,7 +595,7 @@ class StateMachine(ABC):
             cls.emits = (*cls.emits, *as_tuple(emits))
         check_events(cls.__name__, cls.emits)
 
-    def _succeed(self, old: "StateMachine") -> None:
+    def _succeed(self, old: StateMachine) -> None:
         """Initialize this state machine from `old`, an instance of its predecessor class, and leave `old` unchanged.
 
         Calls `migrate(old)` if the class defines it. Otherwise, restores a snapshot of `old`.

@@ -51,10 +51,8 @@ _RETURNED_NONE = Result(_OK, encode_result(None))
 _MIN_DEEP_BYTES = 256
 """Bodies below this many bytes cannot nest deep enough to overflow a stack."""
 _MAX_LENIENT_DEPTH = 50
-_EXTRA_FRAMES = 150
-"""The number of Python frames by which `apply` may run deeper in the stack than `check`."""
-_MAX_DEPTH: int | None = 500 if sys.version_info >= (3, 12) else None
-"""The max nesting depth of arguments from Python 3.12 on, where the recursion limit no longer applies to C code."""
+_MAX_DEPTH = 500
+"""The max nesting depth of arguments. Decoding has its own limit, which varies with the stack."""
 
 
 class _DispatchTable:
@@ -89,7 +87,7 @@ class _Deferred:
     def __init__(self, name: str) -> None:
         self._name = name
 
-    def __get__(self, instance: object, owner: "type[Machine]") -> object:
+    def __get__(self, instance: object, owner: type[Machine]) -> object:
         _build_tables(owner)
         return getattr(owner, self._name)
 
@@ -373,7 +371,9 @@ class Machine(StateMachine):
         table = self._queries if query else self._commands
         try:
             if table.skips_unknown and len(body) >= _MIN_DEEP_BYTES:
-                _decode_deeper(_EXTRA_FRAMES, table.decode, body)
+                if is_nested_deeper(body, _MAX_DEPTH):
+                    raise RecursionError
+                table.decode(body)
             else:
                 table.decode(body)
         except UnknownZone as error:
@@ -561,24 +561,11 @@ def _declared_error(row: Call, error: MachineError, level: int) -> Result:
     return Result(Kind.ERROR, encode_error(error, level, is_subclass=type(error) not in row.errors))
 
 
-def _decode_deeper(frames: int, decode: Callable[[bytes], object], body: bytes) -> None:
-    # How deep decoding may go depends on the stack below it, which differs from node to node and from call to
-    # call: what passes here must pass in `apply`, so it is tried with fewer frames left.
-    if _MAX_DEPTH is not None:
-        if is_nested_deeper(body, _MAX_DEPTH):
-            raise RecursionError
-        decode(body)
-    elif frames:
-        _decode_deeper(frames - 1, decode, body)
-    else:
-        decode(body)
-
-
 def _split_or_empty(body: bytes) -> list[object]:
     """Split a call into its name and untyped arguments. Return an empty list if the call is malformed."""
     try:
         return split_call(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return []
 
 

@@ -203,7 +203,7 @@ class ClientRequests:
 
     def query(
         self, group: GroupId, machine: int, body: bytes, caller: QueryCaller = PATIENT_CALLER
-    ) -> "Result | asyncio.Future[Result]":
+    ) -> Result | asyncio.Future[Result]:
         """Run one query against local state. Return the result, or a future if the query must wait or is slow."""
         if (replica := self._replicas.get(group)) is None:
             return self.no_group_reply(group)
@@ -271,7 +271,7 @@ class ClientRequests:
         if (replica := self._replicas.get(group)) is not None and replica.applier.leader_view.on_change:
             replica.proposals.feed.notify_soon()
 
-    def _view_reply(self, replica: Replica, body: bytes) -> "asyncio.Future[Result]":
+    def _view_reply(self, replica: Replica, body: bytes) -> asyncio.Future[Result]:
         return future_of_callback(
             lambda done: self._context.start_background(answer_view(replica, body, done))
         )
@@ -292,7 +292,7 @@ class ClientRequests:
 
     def query_many(
         self, group: GroupId, calls: Sequence[tuple[int, bytes]], caller: QueryCaller = PATIENT_CALLER
-    ) -> "Answers | None":
+    ) -> Answers | None:
         """Run as many of the (machine number, body) queries as fit in one time slice, and return their results.
 
         Return None if the queries cannot be batched now; the caller must then pass each to `query`.

@@ -5,7 +5,7 @@ Real nodes run earlier code in helper processes (`raftlog.upgrade.stored_codes`)
 
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from raftlog.core.deployment import Code
 from raftlog.core.entry import Entry
@@ -18,8 +18,6 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.taking_over.old_state import OldState, Progress, Setup
 from raftlog.node.offload import Offload
 from raftlog.util.text import describe_error
-
-T = TypeVar("T")
 
 
 class Helper(Protocol):
@@ -112,7 +110,7 @@ class LocalHelper:
         """Do nothing: a command may still use the state, whose files go with it."""
 
 
-def _guarded(work: Callable[..., T], *arguments: object) -> T:
+def _guarded[T](work: Callable[..., T], *arguments: object) -> T:
     try:
         return work(*arguments)
     except (*USER_ERRORS, LocalFailure) as error:

@@ -78,7 +78,7 @@ class ProcessForker:
         try:
             source, target = ends = os.pipe()
             with fork_without_clients(), warnings.catch_warnings():
-                warnings.simplefilter("ignore", DeprecationWarning)  # 3.12 warns of forks with threads
+                warnings.simplefilter("ignore", DeprecationWarning)  # Python warns of forks with threads
                 child = os.fork()
         except OSError as error:
             for end in ends:

@@ -6,9 +6,6 @@ Objects that survive the two young generations are collected once, in batches of
 `gc.freeze`. If more than a batch survives at once, as while a large state is built, the survivors are frozen
 without a collection.
 
-Early releases of Python 3.14 have an incremental collector without a third threshold. That collector is left alone,
-and only the objects that exist at startup are frozen.
-
 The cost: a reference cycle that becomes garbage after it was frozen stays in memory until the process exits.
 Objects outside cycles are freed immediately, as usual. A state machine that keeps discarding cyclic structures must
 break their cycles (`parent = None`), or its memory grows.
@@ -40,10 +37,7 @@ class GcTuner:
     async def __aenter__(self) -> Self:
         gc.freeze()
         gc.set_threshold(*YOUNG_THRESHOLDS, _NEVER)
-        if gc.get_threshold()[2] == _NEVER:
-            self._running = asyncio.get_running_loop().create_task(self._run(), name="collector")
-        else:
-            gc.set_threshold(*self._original_thresholds)
+        self._running = asyncio.get_running_loop().create_task(self._run(), name="collector")
         return self
 
     async def __aexit__(

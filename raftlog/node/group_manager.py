@@ -85,7 +85,7 @@ class NewMachine(NamedTuple):
     machine: type[StateMachine]
 
     @classmethod
-    def of(cls, name: str, machine: type[StateMachine]) -> "NewMachine":
+    def of(cls, name: str, machine: type[StateMachine]) -> NewMachine:
         """Describe a state machine, deriving `spec` from its class."""
         return cls(name, f"{machine.__module__}:{machine.__qualname__}", machine)
 

@@ -117,7 +117,7 @@ class LogWriter:
             self._queue.remove(job)
             self._mark_done(job)
 
-    def between_writes(self, work: Callable[[], Awaitable[None]]) -> "asyncio.Future[DiskFull | None]":
+    def between_writes(self, work: Callable[[], Awaitable[None]]) -> asyncio.Future[DiskFull | None]:
         """Run other work on the log when no write is in flight.
 
         The future's result is None, or the `DiskFull` that the work raised. Any other error ends the writer.

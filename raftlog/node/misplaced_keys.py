@@ -164,4 +164,5 @@ class MisplacedKeys:
 def _keys_of(container: Any) -> Iterator[Any]:
     """Iterate over a container without running the user's code, and without sorting an ordered set."""
     base: Any = next(kind for kind in _CONTAINERS if isinstance(container, kind))
-    return iter(base.__iter__(container))
+    keys: Iterator[Any] = base.__iter__(container)
+    return keys

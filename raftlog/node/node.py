@@ -520,7 +520,7 @@ class Node:
 
     # -- operator requests
 
-    def request(self, group: GroupId, decide: Decide[T]) -> "asyncio.Future[T]":
+    def request(self, group: GroupId, decide: Decide[T]) -> asyncio.Future[T]:
         """Run an operator request against a group's Raft core, and return a completed future with the response."""
         answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         raft = self._replicas[group].raft

@@ -5,7 +5,7 @@ import queue
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from raftlog.node.applying.machine_thread import Runner, ThreadRunner
 from raftlog.util.resource_errors import one_thread_executor
@@ -42,7 +42,7 @@ class Offload(Protocol):
         ...
 
 
-class Threads(Generic[T]):
+class Threads[T]:
     """The threads of an `Offload`, real or simulated: a worker, and a second for the work that the first waits for."""
 
     def __init__(self, make: Callable[[str], T]) -> None:

@@ -76,7 +76,7 @@ async def answer_view(replica: Replica, body: bytes, done: Callable[[Result], No
         try:
             async with asyncio.timeout(2 * MAX_WAIT):  # the stream of a closed replica may never open
                 events = await read_events(stream, request.events_from, wait, request.kinds)
-        except (DiskError, TimeoutError):
+        except DiskError, TimeoutError:
             return done(_NO_EVENTS)
     elif wait and request.applied == replica.applied:
         with suppress(TimeoutError):

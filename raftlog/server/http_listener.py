@@ -73,7 +73,7 @@ class HttpListener:
         family = socket.AF_INET6 if ":" in self.address.host else socket.AF_INET
         try:
             bound = socket.create_server((self.address.host, self.address.port), family=family)
-        except (OSError, UnicodeError, TypeError):  # the last two: a malformed host name
+        except OSError, UnicodeError, TypeError:  # the last two: a malformed host name
             raise CannotServe(http_bind_error_message(self.address)) from None
         self.address = Address(self.address.host, bound.getsockname()[1])
         return self._stack.enter_context(bound)

@@ -177,7 +177,7 @@ def _required_parameters(machine: type[StateMachine]) -> list[str]:
     """Return the names of the constructor's required parameters."""
     try:
         parameters = signature_of(machine).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return []
     return [
         parameter.name

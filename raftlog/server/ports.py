@@ -76,7 +76,7 @@ class Ports:
         reject_foreign_files(self._options.data_dir)
         return self._options.disk_factory(self._options.data_dir)
 
-    def disk_space(self) -> "DiskSpace":
+    def disk_space(self) -> DiskSpace:
         """Return the gauge of the data directory's file system."""
         return DiskSpace(self._options.data_dir)
 

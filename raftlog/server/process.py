@@ -87,7 +87,7 @@ def run(options: ServeOptions, *, log_json: bool = False, parent_fd: int | None 
             raise RestartWanted(stop.hash_seed, ports)
 
 
-async def _serve(options: ServeOptions, parent_fd: int | None, stop: "_Stop") -> list[str]:
+async def _serve(options: ServeOptions, parent_fd: int | None, stop: _Stop) -> list[str]:
     """Serve until `stop` is set. Return the flags that name the ports, which the cluster and its clients now know."""
     _install_signal_handlers(stop)
     if parent_fd is not None:

@@ -164,14 +164,14 @@ class UpgradeChecks:
 
     def _machine_check(
         self, listed: ListedGroup, machine: type[StateMachine], sources: SourceStore
-    ) -> "MachineCheck":
+    ) -> MachineCheck:
         first = listed.first_group
         if first not in self._machines:
             routing = self._routing_check(listed, sources)
             self._machines[first] = self._make_machine_check(machine, routing, listed.shards)
         return self._machines[first]
 
-    def _routing_check(self, listed: ListedGroup, sources: SourceStore) -> "UpgradeCheck | None":
+    def _routing_check(self, listed: ListedGroup, sources: SourceStore) -> UpgradeCheck | None:
         """Return the check of the class by which the node routes calls, or None if there is only one group."""
         if listed.shards < 2:
             return None
@@ -179,7 +179,7 @@ class UpgradeChecks:
         return self._make_check(sources.for_routing(first), first, listed.machine_name)
 
     @property
-    def pending(self) -> list["MachineCheck"]:
+    def pending(self) -> list[MachineCheck]:
         """The checks that have yet to compare a changed class on the entries that the node missed."""
         return [check for check in self._machines.values() if check.pending]
 
@@ -543,7 +543,7 @@ class MachineCheck:
                     f"that change. In an emergency --accept-code {check.codes} starts it all the same"
                 )
 
-    def _has_readable_key(self, history: "GroupHistory") -> bool:
+    def _has_readable_key(self, history: GroupHistory) -> bool:
         """Return whether the class can compute the key of some recorded command."""
         for command in self._commands(history):
             with suppress(NotShardable):
@@ -551,14 +551,14 @@ class MachineCheck:
                     return True
         return False
 
-    def _find_misplaced(self, history: "GroupHistory") -> str:
+    def _find_misplaced(self, history: GroupHistory) -> str:
         for command in self._commands(history):
             if why_wrong_shard(self._machine, command.body, history.shard, self._shards):
                 name = method_name_in(command.body)
                 return f"command {command.index}.{command.ordinal} ({name}) now belongs to another shard"
         return ""
 
-    def _commands(self, history: "GroupHistory") -> list["RecordedCommand"]:
+    def _commands(self, history: GroupHistory) -> list[RecordedCommand]:
         from raftlog.upgrade.recorded_commands import recorded_commands
 
         return recorded_commands(
@@ -625,7 +625,7 @@ class MachineCheck:
                 await asyncio.to_thread(check.store_sources)
 
     async def _compare_missed(
-        self, session: "_Session", wal: Wal, checks: Sequence[UpgradeCheck]
+        self, session: _Session, wal: Wal, checks: Sequence[UpgradeCheck]
     ) -> _Objection | None:
         def stored() -> list[object]:
             groups = (check.group for check in self.groups if check.group in wal.groups())
@@ -645,7 +645,7 @@ class MachineCheck:
                 break
         return None
 
-    async def _has_missed(self, session: "_Session", wal: Wal, check: UpgradeCheck) -> bool:
+    async def _has_missed(self, session: _Session, wal: Wal, check: UpgradeCheck) -> bool:
         """Return whether a group has received commands or a snapshot since the first check."""
         if check.group not in wal.groups():
             return False
@@ -655,7 +655,7 @@ class MachineCheck:
         return bool(await session.run(check, _CLASS, session.comparison.has_commands, history))
 
     async def _compare_routes(
-        self, session: "_Session", wal: Wal, rejecting: UpgradeCheck
+        self, session: _Session, wal: Wal, rejecting: UpgradeCheck
     ) -> _Objection | None:
         """Check that the new class finds the keys of all shards where the old class of `rejecting` has put them."""
         from raftlog.upgrade.process_comparison import ClassUnusable
@@ -686,7 +686,7 @@ class MachineCheck:
             return _Objection(rejecting, moved, self._routing.name, moves_keys=True)
         return None
 
-    async def _compare_results(self, session: "_Session", wal: Wal, changed: Sequence[UpgradeCheck]) -> None:
+    async def _compare_results(self, session: _Session, wal: Wal, changed: Sequence[UpgradeCheck]) -> None:
         """Check that nothing but the class has changed: the old class must still give the acknowledged results."""
         now = asyncio.get_running_loop().time
         deadline = now() + self._seconds / 2
@@ -701,7 +701,7 @@ class MachineCheck:
                 raise check.rejection(f"{problem}: {text}. {changes}", check.name, "undo that change")
 
     async def _compare_groups(
-        self, session: "_Session", wal: Wal, checks: Sequence[UpgradeCheck], *, may_check_alone: bool = False
+        self, session: _Session, wal: Wal, checks: Sequence[UpgradeCheck], *, may_check_alone: bool = False
     ) -> _Objection | None:
         for check in checks:
             if reason := self._why_incomparable(check):
@@ -713,7 +713,7 @@ class MachineCheck:
                 return objection
         return None
 
-    async def _compare_group(self, session: "_Session", wal: Wal, check: UpgradeCheck) -> _Objection | None:
+    async def _compare_group(self, session: _Session, wal: Wal, check: UpgradeCheck) -> _Objection | None:
         if check.group not in wal.groups():
             return None
         max_entries = _SHORT_CHECK_ENTRIES if session.comparison.is_late else None
@@ -728,7 +728,7 @@ class MachineCheck:
         check.log("the changed class behaves like the previous class", commands=outcome.commands)
         return None
 
-    async def _check_alone(self, session: "_Session", wal: Wal, check: UpgradeCheck) -> _Objection | None:
+    async def _check_alone(self, session: _Session, wal: Wal, check: UpgradeCheck) -> _Objection | None:
         """If the old class cannot run, check the new class against the snapshot and the recorded results."""
         from raftlog.upgrade.process_comparison import ClassUnusable
 
@@ -746,7 +746,7 @@ class MachineCheck:
 
     def _history(
         self, wal: Wal, group: GroupId, after: Index, max_entries: int | None = None, since: Index = 0
-    ) -> "GroupHistory":
+    ) -> GroupHistory:
         """Locate a group's newest entries after the index `after`, and its snapshots. Both begin at `since`."""
         from raftlog.upgrade.process_comparison import GroupHistory
         from raftlog.upgrade.recorded_commands import MAX_COMMANDS, first_compared
@@ -767,7 +767,7 @@ class MachineCheck:
         )
 
     @asynccontextmanager
-    async def _comparison(self, check: UpgradeCheck) -> AsyncIterator["_Session | None"]:
+    async def _comparison(self, check: UpgradeCheck) -> AsyncIterator[_Session | None]:
         """Provide the processes and the time limits for some comparisons, or None if the class cannot be compared."""
         # Imported late, because few starts need the module and importing it is slow.
         from raftlog.upgrade.process_comparison import ProcessComparison
@@ -802,9 +802,9 @@ class MachineCheck:
 class _Session(NamedTuple):
     """A `ProcessComparison` with the thread in which it runs."""
 
-    comparison: "ProcessComparison"
+    comparison: ProcessComparison
     thread: Executor
-    skipped: dict[tuple[UpgradeCheck, str], "NotCompared"]
+    skipped: dict[tuple[UpgradeCheck, str], NotCompared]
     """The first reason for each skipped check, by group and name."""
 
     async def run(
@@ -831,7 +831,7 @@ def _recorded_range(wal: Wal, group: GroupId) -> range:
     return range(start + 1, min(records.last.index, recovered.last) + 1)
 
 
-def _recorded_results(wal: Wal, check: UpgradeCheck, seconds: float) -> "RecordedResults | None":
+def _recorded_results(wal: Wal, check: UpgradeCheck, seconds: float) -> RecordedResults | None:
     """Return the results that the previous class has recorded since the snapshot, if there are any."""
     from raftlog.upgrade.recorded_results import RecordedResults
 

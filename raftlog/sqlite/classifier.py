@@ -4,9 +4,9 @@ Commands depend on the classification, so a change needs a feature level. `legac
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from itertools import dropwhile, islice, pairwise, takewhile
-from typing import Any, Final, Generic, TypeVar
+from typing import Final
 
 from raftlog.sqlite import tokenizer
 from raftlog.sqlite.tokenizer import Token, folded, unquoted
@@ -18,22 +18,6 @@ _MAX_CACHED_LENGTH = 4000
 _CHANGE_VERBS = ("insert", "update", "delete", "replace")
 _QUOTES = frozenset("\"'`")
 _SUMMARY_FUNCTIONS = ("avg", "count", "sum", "total")
-
-T = TypeVar("T")
-
-
-class lazy(Generic[T]):  # noqa: N801 - a decorator
-    """`functools.cached_property` without Python 3.11's lock, which all instances and threads would share."""
-
-    def __init__(self, compute: Callable[[Any], T]) -> None:
-        self._compute = compute
-        self.__doc__ = compute.__doc__
-
-    def __get__(self, instance: object, owner: type | None = None) -> T:
-        if instance is None:
-            return self  # type: ignore[return-value]
-        value = instance.__dict__[self._compute.__name__] = self._compute(instance)
-        return value
 
 
 class SqlStatement:
@@ -53,7 +37,7 @@ class SqlStatement:
         self.sql: Final = sql
 
     @classmethod
-    def of(cls, sql: str) -> "SqlStatement":
+    def of(cls, sql: str) -> SqlStatement:
         """Classify a statement. The results for recent short statements are cached."""
         kind: Callable[[str], SqlStatement] = cls
         return _cached(kind, sql) if type(sql) is str and len(sql) <= _MAX_CACHED_LENGTH else cls(sql)
@@ -72,18 +56,18 @@ class SqlStatement:
 
     unquoted = staticmethod(unquoted)
 
-    @lazy
+    @cached_property
     def verb(self) -> str:
         """The first word, or "" if there is none."""
         first = tokenizer.first_token(self.sql)
         return folded(first[0]) if first and first.lastgroup == "word" else ""
 
-    @lazy
+    @cached_property
     def main_verb(self) -> str:
         """The `verb`, or the first word after a `with` clause."""
         return "".join(_keywords(self._head(self._main_start, 1))) if self.verb == "with" else self.verb
 
-    @lazy
+    @cached_property
     def words(self) -> tuple[str, ...]:
         """The first ten tokens."""
         return tuple(map(_name, self._head(self._start)))
@@ -101,29 +85,29 @@ class SqlStatement:
     def changes_schema(self) -> bool:
         return self.verb in ("create", "alter", "drop")
 
-    @lazy
+    @cached_property
     def replaces_rows(self) -> bool:
         """Whether the statement is a `replace`, an `insert or replace` or an `update or replace`."""
         return self.main_verb == "replace" or (
             self.changes_rows and _keywords(self._head(self._main_start, 3))[1:] == ["or", "replace"]
         )
 
-    @lazy
+    @cached_property
     def has_returning(self) -> bool:
         return "returning" in folded(self.sql) and self.changes_rows and self.contains("returning")
 
-    @lazy
+    @cached_property
     def has_from_clause(self) -> bool:
         """Whether a `select` or an `update` in the text has `from`."""
         pairs = pairwise(folded(token[0]) for token in self.tokens())
         return any(word == "from" and before not in ("delete", "distinct") for before, word in pairs)
 
-    @lazy
+    @cached_property
     def needs_single_rows(self) -> bool:
         """Whether `executemany` may differ between Python versions, because of `returning` or a named parameter."""
         return self.verb in _CHANGE_VERBS and (self.has_returning or any(mark in self.sql for mark in ":@$"))
 
-    @lazy
+    @cached_property
     def table(self) -> str:
         """The table that the statement writes, creates, alters or drops, without its schema; otherwise ""."""
         head = self._head(self._main_start)
@@ -141,7 +125,7 @@ class SqlStatement:
             case _:
                 return ""
 
-    @lazy
+    @cached_property
     def new_table_name(self) -> str:
         """The name after `alter table ... rename to`; otherwise ""."""
         if self.verb != "alter":
@@ -149,7 +133,7 @@ class SqlStatement:
         head = self._head(self._start)
         return _name(head[-1]) if _keywords(head[-3:-1]) == ["rename", "to"] else ""
 
-    @lazy
+    @cached_property
     def fill(self) -> tuple[str, frozenset[str]] | None:
         """The table or view that gets the rows of a `select`, and all names after `from`; None if there is none.
 
@@ -169,7 +153,7 @@ class SqlStatement:
             map(_name, dropwhile(lambda token: folded(token[0]) != "from", self.tokens()))
         )
 
-    @lazy
+    @cached_property
     def pragma(self) -> tuple[str, str]:
         """The name and value in `pragma main.name = value`. Missing parts, or both for a non-pragma, are ""."""
         return (
@@ -183,7 +167,7 @@ class SqlStatement:
         name, value = self.pragma
         return name == "defer_foreign_keys" and value in ("on", "1", "yes", "true")
 
-    @lazy
+    @cached_property
     def savepoint(self) -> tuple[str, str] | None:
         """The verb and the name if the whole text is a `savepoint`, `release` or `rollback to`; otherwise None."""
         if self.verb not in ("savepoint", "release", "rollback"):
@@ -232,12 +216,12 @@ class SqlStatement:
             if words[at - 2 : at] == ["replace", "into"] or words[at - 3 : at] == ["update", "or", "replace"]
         ]
 
-    @lazy
+    @cached_property
     def _start(self) -> int:
         first = tokenizer.first_token(self.sql)
         return first.start() if first else len(self.sql)
 
-    @lazy
+    @cached_property
     def _main_start(self) -> int:
         """The offset after the `with` clause."""
         if self.verb != "with":

@@ -661,7 +661,7 @@ class Database:
         text = " ".join(normalise(statement).split())
         try:
             steps = self._connection.execute_own(f"explain query plan {text}").fetchall()
-        except (sqlite3.Error, sqlite3.Warning):
+        except sqlite3.Error, sqlite3.Warning:
             return ""
         return f"{text[:_MAX_SHOWN_CHARACTERS]}: {', '.join(detail for *_, detail in steps)}" if steps else ""
 
@@ -741,14 +741,14 @@ class Database:
         self._checkpoints.suspend_for(pinned)
         return pinned
 
-    def reader_for_thread(self, max_steps: int) -> "Database":
+    def reader_for_thread(self, max_steps: int) -> Database:
         """Return a read-only view of the current state for one slow query in another thread. Needs a scratch file."""
         assert self._connection.file is not None, "an in-memory database cannot have a second connection"
         reader = Database(None, max_steps, pinned=self._pin(self._connection.file))
         reader._inherit_settings(self)
         return reader
 
-    def reader(self) -> "Database | None":
+    def reader(self) -> Database | None:
         """Return a pooled read-only view of the current state, or None for an in-memory database.
 
         The view does not see later commands. The WAL grows until you pass the view to `return_reader`.
@@ -769,18 +769,18 @@ class Database:
         reader._begin_reading(self, self._schema.loads)
         return reader
 
-    def return_reader(self, reader: "Database") -> None:
+    def return_reader(self, reader: Database) -> None:
         """End the read transaction of a view from `reader`, and put the view back into the pool."""
         reader.execute_internal("commit")
         if reader._reads_file(self._connection.file) and len(self._idle_readers) < _MAX_IDLE_READERS:
             self._idle_readers.append(reader)
 
-    def _inherit_settings(self, main: "Database") -> None:
+    def _inherit_settings(self, main: Database) -> None:
         self._statements.use_functions(main.functions)
         self._foreign_keys.default_mode = main.default_key_mode
         self.time, self.slow, self.max_query_temp_bytes = main.time, main.slow, main.max_query_temp_bytes
 
-    def _begin_reading(self, main: "Database", schema_loads: int) -> None:
+    def _begin_reading(self, main: Database, schema_loads: int) -> None:
         """Make this pooled reader see the current state of `main`."""
         self._inherit_settings(main)
         self.recorder = main.recorder

@@ -5,9 +5,10 @@ These rules misread some comments, strings and names. Never fix them: logs must 
 
 import re
 from collections.abc import Iterator
+from functools import cached_property
 from itertools import islice
 
-from raftlog.sqlite.classifier import FIRST_WORDS, SqlStatement, lazy, pragma_setting
+from raftlog.sqlite.classifier import FIRST_WORDS, SqlStatement, pragma_setting
 from raftlog.sqlite.sql_text import coarse_tokens
 from raftlog.sqlite.tokenizer import Token
 
@@ -62,12 +63,12 @@ class LegacyStatement(SqlStatement):
     def tokens(self, start: int = 0) -> Iterator[Token]:
         return coarse_tokens(self.sql, start)
 
-    @lazy
+    @cached_property
     def verb(self) -> str:
         match = _FIRST_WORD.match(self.sql)
         return match[1].lower() if match else ""
 
-    @lazy
+    @cached_property
     def words(self) -> tuple[str, ...]:
         tokens = (match[1] for match in islice(_WORD.finditer(self.sql), FIRST_WORDS))
         return tuple(
@@ -76,14 +77,14 @@ class LegacyStatement(SqlStatement):
             if token != ";"
         )
 
-    @lazy
+    @cached_property
     def table(self) -> str:
         is_rename = self.words[:1] == ("alter",) and self.words[-3:-1] == ("rename", "to")
         after = self.words[2:-3] if is_rename else self.words[2:]
         names = [word for word in after if word not in ("if", "not", "exists")]
         return names[2] if names[1:2] == ["."] else next(iter(names), "")
 
-    @lazy
+    @cached_property
     def pragma(self) -> tuple[str, str]:
         return pragma_setting(self.words[1:]) if self.words[:1] == ("pragma",) else ("", "")
 
@@ -99,19 +100,19 @@ class LegacyStatement(SqlStatement):
     def defers_foreign_keys(self) -> bool:
         return bool(_DEFER.match(self.sql))
 
-    @lazy
+    @cached_property
     def replaces_rows(self) -> bool:
         return bool(_REPLACES.match(self.sql))
 
-    @lazy
+    @cached_property
     def needs_single_rows(self) -> bool:
         return bool(_NEEDS_SINGLE_ROWS.match(self.sql))
 
-    @lazy
+    @cached_property
     def has_returning(self) -> bool:
         return self.contains("returning")
 
-    @lazy
+    @cached_property
     def savepoint(self) -> tuple[str, str] | None:
         if (match := _SAVEPOINT_STATEMENT.match(self.sql)) is None:
             return None

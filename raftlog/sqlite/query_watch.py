@@ -156,7 +156,7 @@ class _TemporaryFiles:
         try:
             fields = self._counters.read_bytes().split()
             return int(fields[fields.index(b"wchar:") + 1])
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
 

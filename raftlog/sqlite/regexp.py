@@ -29,7 +29,7 @@ class _NfaState(NamedTuple):
     """The successor states."""
     consumes: Callable[[str], object] | None = None
     """The test for the character that this state consumes; None if it consumes none."""
-    assertion: Callable[["_LeftContext", str], bool] | None = None
+    assertion: Callable[[_LeftContext, str], bool] | None = None
     """The test of a zero-width assertion such as `^`; None if the state has none."""
 
 
@@ -48,7 +48,7 @@ class RegularExpression:
     def __init__(self, pattern: str) -> None:
         try:
             parsed = _PARSER.parse(pattern)
-        except (re.error, OverflowError, RecursionError):
+        except re.error, OverflowError, RecursionError:
             raise NoValue("it is no regular expression") from None
         self._nodes = [_NfaState(())]
         self._first = self._add_all(parsed, parsed.state.flags, 0)
@@ -68,7 +68,7 @@ class RegularExpression:
             state = state[_LAST_NEWLINE]
         return state.matched or state[_END].matched
 
-    def transition(self, nfa_states: Iterable[int], before: _LeftContext, symbol: str) -> "_DfaState":
+    def transition(self, nfa_states: Iterable[int], before: _LeftContext, symbol: str) -> _DfaState:
         """Compute the DFA state that a set of NFA states reaches on one input symbol."""
         self._cached_transitions += 1
         if self._cached_transitions > _MAX_CACHED_TRANSITIONS:
@@ -164,7 +164,7 @@ class _DfaState(dict[str, "_DfaState"]):
         self._before = before
         self.matched = matched
 
-    def __missing__(self, symbol: str) -> "_DfaState":
+    def __missing__(self, symbol: str) -> _DfaState:
         assert self._expression is not None, "the accepting state has no transitions"
         self[symbol] = state = self._expression.transition(self._nfa_states, self._before, symbol)
         return state

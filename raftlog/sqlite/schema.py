@@ -237,7 +237,7 @@ class Schema:
         """Return the declared column types of a SELECT through a temporary view, as `sqlite3` hides them."""
         try:
             self._connection.execute_own(f"create temp view raftlog_view as {select}")
-        except (sqlite3.Error, sqlite3.Warning):
+        except sqlite3.Error, sqlite3.Warning:
             return []
         try:
             cursor = self._connection.execute_own(

@@ -6,9 +6,6 @@ Commands of every feature level depend on the exact output, so the patterns here
 import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import groupby, pairwise
-from typing import TypeVar
-
-T = TypeVar("T")
 
 # An unterminated token runs to the end of the text, as in SQLite. This keeps tokenizing linear.
 _COMMENT = r"--[^\n]*|/\*.*?(?:\*/|\Z)"
@@ -42,8 +39,8 @@ def quoted(name: str, mark: str = '"') -> str:
     return mark + name.replace(mark, 2 * mark) + mark
 
 
-def by_name(statement: str, values: Sequence[T]) -> tuple[str, Sequence[T] | dict[str, T]]:
-    """Convert positional values for named placeholders into a dict, since Python 3.14 rejects a sequence there.
+def by_name[T](statement: str, values: Sequence[T]) -> tuple[str, Sequence[T] | dict[str, T]]:
+    """Convert positional values for named placeholders into a dict, since Python rejects a sequence there.
 
     Return the statement, with its `?` numbered if necessary, and the values.
     """

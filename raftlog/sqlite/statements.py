@@ -320,7 +320,7 @@ class Statements:
         """
         self._rules.begin_statement(sql)
         if _may_be_empty(sql):
-            # From Python 3.12 on, a cached empty statement raises the connection's previous error again.
+            # A cached empty statement raises the connection's previous error again.
             sql = self._connection.uncached(sql)
         if self._rules.is_query:
             if self._activity.watch and (stop := self._activity.watch.error()):

@@ -8,7 +8,6 @@ Snapshot manifests and the files that offline commands leave in a data directory
 """
 
 import struct
-from typing import TypeVar
 
 import msgspec
 import xxhash
@@ -17,8 +16,6 @@ from raftlog.storage.atomic_write import write_file
 from raftlog.storage.disk import Disk
 from raftlog.storage.errors import Damage, LogDamaged, StorageRefused
 from raftlog.storage.segments.format import pad_to_sector
-
-T = TypeVar("T")
 
 _HEAD = struct.Struct("<8sII")
 _CHECKSUM = struct.Struct("<Q")
@@ -48,7 +45,7 @@ async def save_checksummed(
     await disk.sync_names()
 
 
-async def load_checksummed(disk: Disk, file: str, magic: bytes, type: type[T], *versions: int) -> T | None:
+async def load_checksummed[T](disk: Disk, file: str, magic: bytes, type: type[T], *versions: int) -> T | None:
     """Read and decode a checksummed file. Return None if the file does not exist.
 
     Raises:
@@ -61,7 +58,7 @@ async def load_checksummed(disk: Disk, file: str, magic: bytes, type: type[T], *
     return decode_checksummed(await disk.read(file, 0, await disk.size(file)), file, magic, type, *versions)
 
 
-def decode_checksummed(content: bytes, file: str, magic: bytes, type: type[T], *versions: int) -> T:
+def decode_checksummed[T](content: bytes, file: str, magic: bytes, type: type[T], *versions: int) -> T:
     """Verify and decode the content of a checksummed file.
 
     Raises:

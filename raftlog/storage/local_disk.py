@@ -294,7 +294,7 @@ class _DiskThread:
     An executor is not used because its futures and callbacks cost twice as much on every write to the log.
     """
 
-    def __init__(self, name: str, directory: Path, opener: "_FileOpener") -> None:
+    def __init__(self, name: str, directory: Path, opener: _FileOpener) -> None:
         self._directory = str(directory)
         self._opener = opener
         self._calls: SimpleQueue[tuple[Callable[[], Any], asyncio.Future[Any]] | None] = SimpleQueue()
@@ -361,7 +361,7 @@ class _DiskThread:
         self._calls.put(None)
 
 
-def _complete(answer: "asyncio.Future[Any]", set_outcome: Callable[[Any], None], outcome: object) -> None:
+def _complete(answer: asyncio.Future[Any], set_outcome: Callable[[Any], None], outcome: object) -> None:
     if not answer.cancelled():
         set_outcome(outcome)
 
@@ -414,7 +414,7 @@ def locking_process(directory: Path) -> int | None:
     """Return the id of the process that last locked the directory, or None if it is unknown."""
     try:
         return int((directory / LOCK).read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 
@@ -458,7 +458,7 @@ def _write_all(descriptor: int, pieces: Sequence[bytes], offset: int) -> int:
 sync_directory = sync_path
 
 
-def _with_disk_errors(name: str, call: Callable[[], T]) -> T:
+def _with_disk_errors[T](name: str, call: Callable[[], T]) -> T:
     """Run a call, and convert an OSError into a DiskError that names the file."""
     try:
         return call()

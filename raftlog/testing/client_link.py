@@ -59,7 +59,7 @@ class SimLink:
     @staticmethod
     def pair(
         network: SimNetwork, client: str, node: str, purpose: Purpose = Purpose.CALLS
-    ) -> tuple["SimLink", "SimLink"]:
+    ) -> tuple[SimLink, SimLink]:
         """Create a link and return its client end and its node end."""
         client_end = SimLink(network, client, node, at_node=False, purpose=purpose)
         node_end = SimLink(network, node, client, at_node=True, purpose=purpose)
@@ -136,7 +136,7 @@ class SimLink:
         self._closed_remotely = True
         self._changed.set()
 
-    def _put(self, charge: int, frame: bytes, arrive: Callable[["SimLink"], None]) -> None:
+    def _put(self, charge: int, frame: bytes, arrive: Callable[[SimLink], None]) -> None:
         network, conditions, other_end = self._network, self._network.conditions, self._other_end
         assert other_end is not None, "a link has two ends"
         if network.chance(conditions.breaks):
@@ -258,7 +258,7 @@ class SimDialer:
             link.reset(f"{self._host} is gone")
 
 
-def _complete_dial(future: asyncio.Future["SimLink | str"], outcome: SimLink | str) -> None:
+def _complete_dial(future: asyncio.Future[SimLink | str], outcome: SimLink | str) -> None:
     if not future.done():
         future.set_result(outcome)
     elif isinstance(outcome, SimLink):

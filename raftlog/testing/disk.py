@@ -145,17 +145,17 @@ class SimDisk(OperationFaults):
         self.journal.error = "the disk has no power"
         self.release()
 
-    def after_crash(self) -> "SimDisk":
+    def after_crash(self) -> SimDisk:
         """Cut the power and return the disk as the next start finds it, with unsynced changes randomly kept or lost."""
         self.power_off()
         return self._reopen(self.platter.after_crash(self._random), self.journal.after_crash())
 
-    def after_kill(self) -> "SimDisk":
+    def after_kill(self) -> SimDisk:
         """Return the disk as found after killing only the process: the page cache survives, even after failed syncs."""
         self.power_off()
         return self._reopen(self.platter, self.journal.after_kill())
 
-    def _reopen(self, platter: DiskContents, journal: MemoryJournal) -> "SimDisk":
+    def _reopen(self, platter: DiskContents, journal: MemoryJournal) -> SimDisk:
         disk = SimDisk(
             self._random,
             platter=platter,

@@ -190,7 +190,7 @@ class DiskContents:
 
     # ----------------------------------------------------------------------------------- power failures
 
-    def after_crash(self, random: Random) -> "DiskContents":
+    def after_crash(self, random: Random) -> DiskContents:
         """Return a random state that a power failure could leave now."""
         keep_mask = [random.random() < 0.5 for _ in self._changes]
         names = self._names_with(keep_mask)
@@ -198,11 +198,11 @@ class DiskContents:
             names, {id(inode): _random_sectors(inode, random) for _, inode in sorted(names.items())}
         )
 
-    def worst_crash(self) -> "DiskContents":
+    def worst_crash(self) -> DiskContents:
         """Return the state after a power failure that loses every unsynced change."""
         return self._state(self._names_with([False] * len(self._changes)), {})
 
-    def crash_states(self, random: Random, *, max_states: int) -> Iterator["DiskContents"]:
+    def crash_states(self, random: Random, *, max_states: int) -> Iterator[DiskContents]:
         """Yield up to `max_states` states that a power failure could leave now, or all of them if there are few.
 
         If there are many, edge cases come first (nothing kept, everything kept, each prefix and suffix, each single
@@ -210,7 +210,7 @@ class DiskContents:
         """
         return islice(self._crash_states(random, max_states), max_states)
 
-    def _crash_states(self, random: Random, max_states: int) -> Iterator["DiskContents"]:
+    def _crash_states(self, random: Random, max_states: int) -> Iterator[DiskContents]:
         for keep_mask in _subsets(len(self._changes), random, max_states):
             names = self._names_with(keep_mask)
             inodes = list({id(inode): inode for _, inode in sorted(names.items())}.values())
@@ -234,7 +234,7 @@ class DiskContents:
                     pass
         return names
 
-    def _state(self, names: dict[str, Inode], choices: dict[int, dict[int, bytes]]) -> "DiskContents":
+    def _state(self, names: dict[str, Inode], choices: dict[int, dict[int, bytes]]) -> DiskContents:
         state = DiskContents()
         for name, inode in sorted(names.items()):
             state.names[name] = Inode(inode.durable)

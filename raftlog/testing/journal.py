@@ -34,13 +34,13 @@ class MemoryJournal:
         self._check()
         self.files.pop(number, None)
 
-    def after_kill(self) -> "MemoryJournal":
+    def after_kill(self) -> MemoryJournal:
         """Return the journal as the next process finds it. This object accepts no more writes."""
         survivor = MemoryJournal()
         survivor.files, survivor._durable, self.error = self.files, self._durable, "the process has ended"
         return survivor
 
-    def after_crash(self) -> "MemoryJournal":
+    def after_crash(self) -> MemoryJournal:
         """Return the journal after a power failure, which cuts each file somewhere in its unsynced part."""
         self.error, files = "the disk has no power", {}
         for number, content in self.files.items():

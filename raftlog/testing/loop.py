@@ -7,7 +7,7 @@ import threading
 import weakref
 from asyncio import events
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iterable, Iterator
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar, copy_context
 from random import Random
@@ -45,7 +45,7 @@ class SimLeak(RuntimeError):
 class SimFuture(asyncio.Future[T]):
     """A future whose hash is its serial number, so that sets of futures iterate in the same order in every run."""
 
-    def __init__(self, *, loop: "SimLoop") -> None:
+    def __init__(self, *, loop: SimLoop) -> None:
         super().__init__(loop=loop)
         self._serial = loop.next_serial()
 
@@ -65,9 +65,9 @@ class SimTask(asyncio.Task[T]):
 
     def __init__(
         self,
-        coro: Generator[Any, None, T] | Coroutine[Any, Any, T],
+        coro: Coroutine[Any, Any, T],
         *,
-        loop: "SimLoop",
+        loop: SimLoop,
         name: str | None = None,
         context: Context | None = None,
     ) -> None:
@@ -370,7 +370,7 @@ class SimLoop(asyncio.BaseEventLoop):
     def _make_task(
         self,
         _: asyncio.AbstractEventLoop,
-        coro: Coroutine[Any, Any, T] | Generator[Any, None, T],
+        coro: Coroutine[Any, Any, T],
         **options: Any,
     ) -> SimTask[T]:
         return SimTask(coro, loop=self, **options)
@@ -413,7 +413,7 @@ for _name in _UNSUPPORTED_METHODS.split():
     setattr(SimLoop, _name, _refusing_method(_name))
 
 
-def run(main: Coroutine[Any, Any, T], *, seed: int | None = None, loop: SimLoop | None = None) -> T:
+def run[T](main: Coroutine[Any, Any, T], *, seed: int | None = None, loop: SimLoop | None = None) -> T:
     """Run `main` to completion on a new `SimLoop`, or on `loop`, and check that no task is left running.
 
     Threads, real clocks and entropy are rejected during the run (see `determinism_guard`), and garbage is collected
@@ -458,7 +458,7 @@ def _collecting_at_fixed_points() -> Iterator[None]:
             gc.enable()
 
 
-async def _run_main(main: Coroutine[Any, Any, T], loop: SimLoop) -> T:
+async def _run_main[T](main: Coroutine[Any, Any, T], loop: SimLoop) -> T:
     result = await main
     await asyncio.sleep(0)  # let tasks that were just cancelled finish
     if leaked := asyncio.all_tasks(loop) - {asyncio.current_task(loop)}:

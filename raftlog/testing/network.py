@@ -279,13 +279,13 @@ class SimNetwork:
         else:
             arrive()
 
-    def direction(self, origin: str, target: str, *, lossy: bool) -> "DeliveryQueue":
+    def direction(self, origin: str, target: str, *, lossy: bool) -> DeliveryQueue:
         """Create the delivery queue for one direction of a stream. Call its `end` when the stream is over."""
         direction = DeliveryQueue(self, origin, target, lossy=lossy)
         self._directions.append(direction)
         return direction
 
-    def forget(self, direction: "DeliveryQueue") -> None:
+    def forget(self, direction: DeliveryQueue) -> None:
         """Unregister the delivery queue of a stream that has ended."""
         if direction in self._directions:
             self._directions.remove(direction)

@@ -157,7 +157,7 @@ class SimTransport:
         self._senders.clear()
         self._retire()
 
-    def on_hello(self, hello: Hello, sender: "_Sender", attempt: object) -> None:
+    def on_hello(self, hello: Hello, sender: _Sender, attempt: object) -> None:
         """Handle a peer's handshake: reject it, or accept the stream and send a welcome."""
         if self._closed:
             return sender.refuse(self.host, attempt, "connection refused")
@@ -177,7 +177,7 @@ class SimTransport:
         )
         return None
 
-    def receive_frame(self, arrival: "_IncomingStream", frame: bytes) -> None:
+    def receive_frame(self, arrival: _IncomingStream, frame: bytes) -> None:
         """Deliver a frame from an incoming stream to the inbox."""
         if arrival.ended:
             return arrival.end("connection reset")
@@ -200,7 +200,7 @@ class SimTransport:
         if self.network.resets != "none" and not self._closed:
             self.call_later(seconds, callback)
 
-    def forget_incoming(self, arrival: "_IncomingStream") -> None:
+    def forget_incoming(self, arrival: _IncomingStream) -> None:
         """Unregister an incoming stream that has ended."""
         key = (arrival.hello.sender, arrival.hello.lane)
         if self._incoming_streams.get(key) is arrival:
@@ -226,7 +226,7 @@ class SimTransport:
 class _IncomingStream:
     """The receiver's end of one stream."""
 
-    def __init__(self, owner: SimTransport, hello: Hello, sender: "_Sender") -> None:
+    def __init__(self, owner: SimTransport, hello: Hello, sender: _Sender) -> None:
         self.owner = owner
         self.hello = hello
         self.ended = False
@@ -249,7 +249,7 @@ class _IncomingStream:
 class _OutgoingStream:
     """The sender's end of one accepted stream."""
 
-    def __init__(self, sender: "_Sender", arrival: _IncomingStream) -> None:
+    def __init__(self, sender: _Sender, arrival: _IncomingStream) -> None:
         self.arrival = arrival
         self._sender = sender
         self._network = sender.owner.network

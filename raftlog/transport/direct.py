@@ -256,7 +256,7 @@ def set_socket_options(connection: socket.socket | None) -> None:
 class Offer:
     """A node's invitation to move one gRPC stream to a direct connection. Close the offer when the stream ends."""
 
-    def __init__(self, port: int, offers: "dict[bytes, Offer]") -> None:
+    def __init__(self, port: int, offers: dict[bytes, Offer]) -> None:
         self._ticket = secrets.token_bytes(_TICKET_BYTES)
         self._offers = offers
         offers[self._ticket] = self

@@ -96,7 +96,7 @@ def simplify_details(details: str | None) -> str:
     return text
 
 
-def set_status(context: "grpc.aio.ServicerContext[Any, Any]", code: grpc.StatusCode, reason: object) -> None:
+def set_status(context: grpc.aio.ServicerContext[Any, Any], code: grpc.StatusCode, reason: object) -> None:
     """Make a call fail once its handler returns.
 
     `context.abort` stores its exception in the call. That cycle keeps the handler's frames, and with them a request of

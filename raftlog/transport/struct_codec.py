@@ -6,16 +6,13 @@ The peer and client wire formats create one `StructCodec` for each frame type.
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from types import NoneType
-from typing import Any, Generic, TypeAlias, TypeVar, get_args
+from typing import Any, TypeAlias, get_args
 
 import msgspec
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 
 from raftlog.util.annotations import hints_of
-
-T = TypeVar("T")
-M = TypeVar("M", bound=Message)
 
 _Nested: TypeAlias = "StructCodec[Any] | None"
 """The codec of a field that holds a nested message, or None for a scalar field."""
@@ -25,7 +22,7 @@ class BadFrame(ValueError):
     """Received bytes violate the protocol. The error message says how."""
 
 
-class StructCodec(Generic[T]):
+class StructCodec[T]:
     """Converts between one struct type and one protobuf message type, matching fields by name.
 
     - A nested struct maps to a nested message. If the message has no field of that name, the nested struct's fields
@@ -161,7 +158,7 @@ class StructCodec(Generic[T]):
         return self._struct(**fields)
 
 
-def parse(kind: type[M], encoded: bytes) -> M:
+def parse[M: Message](kind: type[M], encoded: bytes) -> M:
     """Parse bytes as a protobuf message of type `kind`.
 
     Raises:
@@ -175,7 +172,7 @@ def parse(kind: type[M], encoded: bytes) -> M:
         ) from None
 
 
-def _read_repeated(codec: StructCodec[T], messages: Collection[Message]) -> tuple[T, ...]:
+def _read_repeated[T](codec: StructCodec[T], messages: Collection[Message]) -> tuple[T, ...]:
     return tuple(map(codec.read, messages))
 
 

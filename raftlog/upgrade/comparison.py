@@ -231,7 +231,7 @@ def _arguments_seen(old: Schema, commands: Sequence[RecordedCommand]) -> dict[tu
     for recorded in commands:
         try:
             name, *values = split_call(recorded.body)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             continue
         call = old.calls.get(name) if isinstance(name, str) else None
         for (parameter, kind), value in zip(call.parameters if call else (), values, strict=False):

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
 from itertools import islice
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
@@ -28,7 +28,6 @@ from raftlog.sqlite.sql_text import quoted
 Leaves: TypeAlias = dict[str, str]
 """Maps paths such as `bills[1].state` to the text of the value there. A container's length is a leaf of its own."""
 
-T = TypeVar("T")
 
 LENGTH = "#"
 """The path suffix of a container's length."""
@@ -71,7 +70,7 @@ def leaves(
             yield from _leaves_of_object(value, place, typed_dicts)
 
 
-def _sample(items: Collection[T]) -> Iterator[tuple[int, T]]:
+def _sample[T](items: Collection[T]) -> Iterator[tuple[int, T]]:
     """Yield the items to compare with their positions: all items, or those at both ends of a long container."""
     numbered = enumerate(items)
     if len(items) <= 2 * MAX_ITEMS:

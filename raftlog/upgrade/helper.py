@@ -67,7 +67,7 @@ class _Piece(msgspec.Struct, frozen=True, array_like=True):
     length: int = 0
 
     @classmethod
-    def of(cls, piece: bytes | SharedFile) -> "_Piece":
+    def of(cls, piece: bytes | SharedFile) -> _Piece:
         if isinstance(piece, bytes):
             return cls(piece)
         content = b"" if piece.path else b"".join(piece.pieces())
@@ -133,7 +133,7 @@ class HelperProcess:
             importable = Importable(importable.module, importable.path)
         self.call(Call(_States.load, -1, importable, sources))
 
-    async def open(self, setup: Setup) -> "ProcessHelper":
+    async def open(self, setup: Setup) -> ProcessHelper:
         """Create a state in the process. Raises OldCodeUnusable or OSError."""
         handle = next(self._numbers)
         folder = tempfile.mkdtemp(prefix="old-code-", dir=setup.folder) if setup.folder else ""
@@ -257,7 +257,7 @@ class HelperState:
         self._setup = setup
         self._handle = process.open_blocking(setup)
 
-    def sibling(self, folder: Path) -> "HelperState":
+    def sibling(self, folder: Path) -> HelperState:
         """Create another initial state with the same class."""
         return HelperState(self._process, msgspec.structs.replace(self._setup, folder=str(folder)), self.twin)
 

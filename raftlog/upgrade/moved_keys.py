@@ -151,7 +151,7 @@ def _probes(old: Schema, new: Schema, samples: KeySamples) -> Iterator[_Probe]:
         try:
             name, *arguments = split_call(body)
             method = old.calls[name]
-        except (ValueError, RecursionError, KeyError, TypeError):  # no call of the old version
+        except ValueError, RecursionError, KeyError, TypeError:  # no call of the old version
             continue
         values.add(method, arguments)
         yield from (_Probe(method, successor, arguments, body) for successor in successors[name])

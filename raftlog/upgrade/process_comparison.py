@@ -224,7 +224,7 @@ class ProcessComparison:
         """Return whether a log may have commands, without starting the processes."""
         try:
             return len(self._commands(history, sys.maxsize)) > 1
-        except (UnusableFile, OSError):
+        except UnusableFile, OSError:
             return True
 
     def finish(self) -> None:
@@ -467,7 +467,7 @@ class _Version:
             return None
         try:
             return _WrittenState(list(self._replayer.snapshot_after(commands)), self._replayer.stored_names())
-        except (MachineRefused, ApplyStopped):
+        except MachineRefused, ApplyStopped:
             return None
 
     def find_loss(self, state: _WrittenState) -> str:

@@ -139,7 +139,7 @@ def _call_text(comparison: Comparison, recorded: RecordedCommand) -> str:
     machine = comparison.new.name
     try:
         name, *arguments = split_call(recorded.body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return machine
     arguments = masked_arguments(arguments, _secrets(comparison, str(name)))
     return f"{machine}.{name}({_truncate(', '.join(map(repr, arguments)))})"

@@ -51,7 +51,7 @@ class TypeSchema(msgspec.Struct, frozen=True, omit_defaults=True):
     """`object`, `enum`, or the name of another type."""
     name: str = ""
     """The class name of an object or enum."""
-    parts: dict[str, "TypeSchema"] = {}
+    parts: dict[str, TypeSchema] = {}
     """An object's field types by encoded name, or the types inside a container."""
     defaults: dict[str, str] = {}
     """The defaults of fields that have one."""

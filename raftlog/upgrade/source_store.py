@@ -110,15 +110,15 @@ class SourceStore:
         self.name = self._code.id if self._sources else ""
         """The fingerprint of the current class's sources; empty if the class has no sources that can be stored."""
 
-    def for_group(self, group: GroupId) -> "SourceStore":
+    def for_group(self, group: GroupId) -> SourceStore:
         """Return the store of a group with the same class, without reading the source files again."""
         return self._in_folder(_folder_of(self._folder.parent, group))
 
-    def for_routing(self, first: GroupId) -> "SourceStore":
+    def for_routing(self, first: GroupId) -> SourceStore:
         """Return the store of the class by which the node routes calls to the shards from group `first` on."""
         return self._in_folder(self._folder.with_name(f"{_SHARDS_FOLDER}-{first}"))
 
-    def _in_folder(self, folder: Path) -> "SourceStore":
+    def _in_folder(self, folder: Path) -> SourceStore:
         store = copy(self)
         store._folder = folder
         return store

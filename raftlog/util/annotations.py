@@ -1,30 +1,27 @@
 """Reads the annotations and signatures of users' code, whose types may be imported only under `if TYPE_CHECKING:`.
 
-From Python 3.14 on, such annotations need no quotes, and `inspect` raises NameError for them. A test therefore
+Such annotations need no quotes, and `inspect` raises NameError for them. A test therefore
 allows its functions only here.
 """
 
 import ast
 import inspect
 import sys
+from annotationlib import Format, get_annotations
 from collections.abc import Callable
 from functools import partial
 from types import SimpleNamespace
-from typing import Any, TypeVar, get_type_hints
-
-from raftlog.util.syntax_trees import parse_source
-
-T = TypeVar("T")
+from typing import Any, get_type_hints
 
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
     """Return the signature of a function or class. Its annotations may be unresolved: `hints_of` has the types."""
-    return _without_resolving(inspect.signature, function, "annotation_format")
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
 def annotations_of(owner: Any) -> dict[str, Any]:
     """Return the annotations of a function or a class body, which may be unresolved."""
-    return _without_resolving(inspect.get_annotations, owner, "format")
+    return get_annotations(owner, format=Format.FORWARDREF)
 
 
 def hints_of(
@@ -45,11 +42,11 @@ def hints_of(
     except NameError:
         if not names or isinstance(owner, type):
             raise
-    # Python 3.14 evaluates a function's unquoted annotations without `names`.
+    # Python evaluates a function's unquoted annotations without `names`.
     return resolve(SimpleNamespace(__annotations__=annotations_of(owner), __wrapped__=owner))
 
 
-def with_deferred_imports(owner: Any, resolve: Callable[[], T]) -> T:
+def with_deferred_imports[T](owner: Any, resolve: Callable[[], T]) -> T:
     """Call `resolve`, which evaluates annotations of the class or function `owner`, and import the names it lacks.
 
     Only the missing names are imported. They become globals of the module, where msgspec and pydantic look too.
@@ -66,23 +63,13 @@ def with_deferred_imports(owner: Any, resolve: Callable[[], T]) -> T:
                 raise
 
 
-def _without_resolving(read: Callable[..., T], owner: Any, option: str) -> T:
-    """Call a function of `inspect`, so that an undefined name becomes a `ForwardRef`."""
-    options: dict[str, Any] = {}
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        options[option] = Format.FORWARDREF
-    return read(owner, **options)
-
-
 def _import(name: str, module: Any) -> bool:
     """Run a module's deferred import of a name, and return whether there was one."""
     if module is None or hasattr(module, name):
         return False
     try:
-        source = parse_source(inspect.getsource(module))
-    except (OSError, TypeError, SyntaxError):
+        source = ast.parse(inspect.getsource(module))
+    except OSError, TypeError, SyntaxError:
         return False
     for block in source.body:
         if not (isinstance(block, ast.If) and ast.unparse(block.test).endswith("TYPE_CHECKING")):

@@ -3,10 +3,9 @@
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Final, TypeVar
+from typing import Final
 
 USE_BLOCKING_CLIENT: Final = "use BlockingClient, under trio in a thread (`trio.to_thread.run_sync`)"
-T = TypeVar("T")
 
 
 def require_asyncio(feature: str, alternative: str) -> None:
@@ -39,7 +38,7 @@ class Wakeup:
     def clear(self) -> None:
         self._is_set = False
 
-    def wait(self) -> "asyncio.Future[None]":
+    def wait(self) -> asyncio.Future[None]:
         """Return a future that is done once the event is set."""
         waiter = self._waiter = asyncio.get_running_loop().create_future()
         if self._is_set:
@@ -99,7 +98,7 @@ def call_soon_if_open(
         loop.call_soon_threadsafe(callback, *arguments)
 
 
-def future_of_callback(function: Callable[[Callable[[T], None]], object]) -> "asyncio.Future[T]":
+def future_of_callback[T](function: Callable[[Callable[[T], None]], object]) -> asyncio.Future[T]:
     """Call a callback-style function at once, and return a future for the value that it passes to its callback.
 
     The value is discarded if the future has been cancelled.
@@ -114,17 +113,14 @@ def future_of_callback(function: Callable[[Callable[[T], None]], object]) -> "as
     return future
 
 
-async def thread_if_large(size: int, work: Callable[[], T]) -> T:
+async def thread_if_large[T](size: int, work: Callable[[], T]) -> T:
     """Run Python code that processes `size` bytes: on a thread if it could otherwise delay the node's heartbeats."""
     return work() if size <= 32 << 10 else await asyncio.to_thread(work)
 
 
 @contextmanager
 def ungrouped(*kinds: type[Exception]) -> Iterator[None]:
-    """Raise the first error of an exception group by itself, if all its errors are of these kinds.
-
-    Raising in `except*` does not do that before Python 3.11.4, which wraps the error in a new group.
-    """
+    """Raise the first error of an exception group by itself, if all its errors are of these kinds."""
     try:
         yield
     except ExceptionGroup as group:

@@ -24,7 +24,7 @@ class WatchedFiles:
         return tuple(file_state(path) for path in self._paths)
 
 
-def file_state(path: "os.PathLike[str]") -> FileState | None:
+def file_state(path: os.PathLike[str]) -> FileState | None:
     """Return the state of a file or of a link's target, or None if the file cannot be found."""
     try:
         stat = os.stat(path)

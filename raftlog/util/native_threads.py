@@ -23,7 +23,7 @@ def start_thread(work: Callable[[], None], name: str) -> None:
         start(work, ())
 
 
-def make_flag() -> "Flag":
+def make_flag() -> Flag:
     """Return a flag that any thread may set and the current thread, native or green, may wait for."""
     return GreenFlag() if uses_green_threads() else Flag()
 

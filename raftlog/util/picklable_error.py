@@ -1,8 +1,6 @@
 """`Portable`, a base class for exceptions that keep their fields when they are pickled or copied."""
 
-from typing import Any, TypeVar
-
-E = TypeVar("E", bound=BaseException)
+from typing import Any
 
 
 class Portable(BaseException):
@@ -23,7 +21,7 @@ class Portable(BaseException):
         return _rebuild, (type(self), self.args), self.__dict__
 
 
-def _rebuild(kind: type[E], args: tuple[Any, ...]) -> E:
+def _rebuild[E: BaseException](kind: type[E], args: tuple[Any, ...]) -> E:
     error = kind.__new__(kind, *args)
     error.args = args  # `OSError`, a base of `TimeoutError`, leaves them to `__init__`
     return error

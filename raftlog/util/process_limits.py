@@ -148,7 +148,7 @@ def raise_file_limit() -> None:
     if soft != resource.RLIM_INFINITY and soft < target:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (target, hard))
-        except (ValueError, OSError):  # macOS allows less than its hard limit says
+        except ValueError, OSError:  # macOS allows less than its hard limit says
             resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(target, _MACOS_FILES)), hard))
 
 

@@ -167,7 +167,7 @@ def override(cls: type, name: str, wrap: Wrap) -> Callable[..., Any]:
             return in_c(subclass, args, kwargs)
 
     def assign(member: Any) -> None:
-        # From Python 3.12 on, a built-in class has its members elsewhere, and an assignment would miss them.
+        # A built-in class has its members elsewhere, and an assignment would miss them.
         is_immutable, before = fields.flags & _IMMUTABLE, fields.members
         fields.flags, fields.members = fields.flags & ~_IMMUTABLE, members
         try:

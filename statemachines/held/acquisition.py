@@ -102,7 +102,7 @@ class Acquisition:
         """
         try:
             return await self._acquire()
-        except (Exception, asyncio.CancelledError):
+        except Exception, asyncio.CancelledError:
             with suppress(CallError, TimeoutError):
                 async with asyncio.timeout(CLEANUP_SECONDS):
                     await self._withdraw(self._used_holders)
@@ -130,7 +130,7 @@ class Acquisition:
             sent = self._clock()
             try:
                 token = await self._request_lease(seconds)
-            except (CallUnknown, SessionLost):
+            except CallUnknown, SessionLost:
                 if not attempts_left:
                     raise
             else:
@@ -148,7 +148,7 @@ class Acquisition:
             lease = await self._client.call(
                 Locks.acquire, self._request.name, self._holder, milliseconds(seconds)
             )
-        except (Held, CallFailed):
+        except Held, CallFailed:
             self._used_holders = previous_holders
             raise
         assert lease is not None, "a client that does not wait gets a lease or an error"

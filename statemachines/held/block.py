@@ -29,8 +29,8 @@ _SIGNAL = signal.SIGURG
 """The signal that interrupts the main thread. SIGURG is rarely used and is ignored by default."""
 _REPEAT_SECONDS = 0.05
 
-_pending_interrupts: list["Interrupt"] = []
-_entered: WeakValueDictionary[str, "LockContext"] = WeakValueDictionary()
+_pending_interrupts: list[Interrupt] = []
+_entered: WeakValueDictionary[str, LockContext] = WeakValueDictionary()
 """The blocks of this process, by holder name. That name identifies a lease across clients, views and clusters."""
 
 
@@ -44,7 +44,7 @@ def held(
     at_least: Duration = 0.0,
     interrupt: bool = True,
     on_lost: Callable[[], object] | None = None,
-) -> "LockContext":
+) -> LockContext:
     """Return a context manager that holds a lock for the duration of a block.
 
     The context manager waits in the lock's queue, renews the lease in the background, and releases the lock on
@@ -102,7 +102,7 @@ class LockContext:
 
     _keeper: LeaseKeeper
     _cancellation: asyncio.Timeout
-    _interrupt: "Interrupt"
+    _interrupt: Interrupt
     _thread: threading.Thread
     _task: asyncio.Task[object] | None
 

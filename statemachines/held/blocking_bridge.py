@@ -1,7 +1,7 @@
 """A bridge that runs coroutines on the event loop of a `BlockingClient`, using only its public `follow` method."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from typing import Generic, Protocol, Self, TypeVar, runtime_checkable
+from typing import Protocol, Self, TypeVar, runtime_checkable
 
 from raftlog import Client
 
@@ -17,12 +17,12 @@ class Blocking(Protocol):
         ...
 
 
-def run(client: Blocking, work: Callable[[Client], Awaitable[T]]) -> T:
+def run[T](client: Blocking, work: Callable[[Client], Awaitable[T]]) -> T:
     """Run `work` with the underlying async client and block until it returns. Ctrl-C cancels `work`."""
     return next(client.follow(lambda inner: _Calling(inner, work)))
 
 
-class _Calling(Generic[T]):
+class _Calling[T]:
     """An async iterator that calls a function for each item. Unlike a generator, it needs no closing."""
 
     def __init__(self, client: Client, work: Callable[[Client], Awaitable[T]]) -> None:

@@ -67,8 +67,8 @@ def holder_of(client: Client | Blocking, name: str) -> Coroutine[Any, Any, Holde
 @overload
 def watch_holder(client: Blocking, name: str) -> Iterator[Holder | None]: ...
 @overload
-def watch_holder(client: Client, name: str) -> "HolderWatch": ...
-def watch_holder(client: Client | Blocking, name: str) -> "Iterator[Holder | None] | HolderWatch":
+def watch_holder(client: Client, name: str) -> HolderWatch: ...
+def watch_holder(client: Client | Blocking, name: str) -> Iterator[Holder | None] | HolderWatch:
     """Iterate over the holders of a lock: first the current holder, then each change. None means not held.
 
     Use `async for` with a `Client` and `for` with a `BlockingClient`. Tokens only increase, and holders that came

@@ -132,7 +132,7 @@ class LeaseKeeper:
         except NotHeld:
             if loss is None and self._clock() < lock.valid_until:
                 loss = LockLost(lock.name, lock.token, _ENDED_BY_CLUSTER)
-        except (CallError, TimeoutError):
+        except CallError, TimeoutError:
             pass  # the lease expires
         return loss
 

@@ -38,7 +38,7 @@ class Wakeups:
             await self.close()
             self._events = self._subscribe(compacted.first)
             return False
-        except (SubscriptionRefused, StopAsyncIteration):  # the next call tells if the client is closed
+        except SubscriptionRefused, StopAsyncIteration:  # the next call tells if the client is closed
             await self.close()
             return False
         return True

@@ -229,7 +229,7 @@ async def _render_history(page: ConsolePage, key: str) -> None:
         history = await page.call(
             KeyValue.key_history, key, before=page.number("before") or None, limit=_ROWS
         )
-    except (NoHistory, CallFailed):  # a leader of an earlier release lacks the query
+    except NoHistory, CallFailed:  # a leader of an earlier release lacks the query
         return
     rows = (
         [

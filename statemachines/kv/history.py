@@ -71,14 +71,14 @@ class BulkDeletion(msgspec.Struct, frozen=True, array_like=True, tag="bulk", gc=
         at = bisect_left(self.keys, key)
         return self.write_at(at) if at < len(self.keys) and self.keys[at] == key else None
 
-    def part(self, start: int, stop: int | None) -> "BulkDeletion":
+    def part(self, start: int, stop: int | None) -> BulkDeletion:
         """Return a copy with a slice of the keys."""
         cut = slice(start, stop)
         return replace(
             self, keys=self.keys[cut], previous=self.previous[cut], was_temporary=self.was_temporary[cut]
         )
 
-    def extend(self, other: "BulkDeletion") -> None:
+    def extend(self, other: BulkDeletion) -> None:
         self.keys.extend(other.keys)
         self.previous.extend(other.previous)
         self.was_temporary.extend(other.was_temporary)
@@ -263,7 +263,7 @@ class History:
                 self.bulks[number] = self.log[place] = copy
         return count
 
-    def of_keys(self, is_kept: Callable[[str], bool]) -> "History":
+    def of_keys(self, is_kept: Callable[[str], bool]) -> History:
         """Return a history with the same bounds, and the changes of only some keys."""
         history, written = History(replace(self.bounds)), set(filter(is_kept, self.chains))
         for item in self.log[self.start :]:

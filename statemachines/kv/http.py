@@ -8,7 +8,7 @@ import re
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing, suppress
 from datetime import datetime
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from urllib.parse import quote, unquote
 
 import msgspec
@@ -47,8 +47,6 @@ from statemachines.kv import (
 from statemachines.kv.follower import Follower, as_changes
 from statemachines.kv.moments import parse_moment
 from statemachines.kv.watch import change_pages
-
-P = TypeVar("P", Listing, Diff)
 
 _ENTITY_TAG = re.compile(r'[ \t,]*(?:(W/)?"([^"]*)"|([0-9]+))[ \t]*(?:,[ \t,]*|\Z)')
 """One item of a list of entity tags. A bare number counts too, as a shell strips unescaped quotes."""
@@ -91,7 +89,7 @@ class Precondition(NamedTuple):
     excluded: frozenset[int] = frozenset()
 
     @classmethod
-    def if_match(cls, request: web.Request) -> "Precondition":
+    def if_match(cls, request: web.Request) -> Precondition:
         """Parse `If-Match`, for which weak tags match nothing."""
         match _versions(request, "If-Match", weak=False):
             case None:
@@ -102,13 +100,13 @@ class Precondition(NamedTuple):
                 return cls(excluded=frozenset([0]))
 
     @classmethod
-    def if_none_match(cls, request: web.Request) -> "Precondition":
+    def if_none_match(cls, request: web.Request) -> Precondition:
         """Parse `If-None-Match`."""
         versions = _versions(request, "If-None-Match", weak=True) or frozenset()
         return cls(excluded=versions) if isinstance(versions, frozenset) else cls(only=frozenset([0]))
 
     @classmethod
-    def of(cls, request: web.Request) -> "Precondition":
+    def of(cls, request: web.Request) -> Precondition:
         """Parse both headers, of which a write must satisfy both."""
         first, second = cls.if_match(request), cls.if_none_match(request)
         excluded = first.excluded | second.excluded
@@ -240,7 +238,7 @@ async def watch(node: FrontEndNode, request: web.Request) -> web.StreamResponse:
 
 async def _watch_events(
     client: Client, prefix: str, start: Position | Now | None
-) -> AsyncGenerator[tuple[str, object, str], None]:
+) -> AsyncGenerator[tuple[str, object, str]]:
     """Yield each event's name, data and id. Until `ready` the id is empty, so a reconnecting client starts over.
 
     `Watch.batches` would hold the whole prefix in the node's memory, and yields nothing while no key changes.
@@ -325,7 +323,7 @@ async def watch_since(node: FrontEndNode, request: web.Request) -> web.StreamRes
         KeyValue.changes_since, prefix, start, after=after, limit=1
     )
 
-    async def events() -> AsyncGenerator[tuple[str, object, str], None]:
+    async def events() -> AsyncGenerator[tuple[str, object, str]]:
         with suppress(NoHistory, NotKept, Compacted):
             async with aclosing(change_pages(node.client, prefix, start, after)) as pages:
                 async for page in pages:
@@ -414,7 +412,7 @@ def _after(request: web.Request) -> str | None:
     return "" if after == _AFTER_EMPTY_KEY else after
 
 
-def _with_after(page: P) -> P:
+def _with_after[P: (Listing, Diff)](page: P) -> P:
     return msgspec.structs.replace(page, after=_AFTER_EMPTY_KEY) if page.after == "" else page
 
 

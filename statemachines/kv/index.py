@@ -24,7 +24,7 @@ class LiveItems(MutableMapping[str, V]):
     were written again or reclaimed early, and may have a key twice.
     """
 
-    def __init__(self, stored: dict[str, V], index: "SortedList[str]") -> None:
+    def __init__(self, stored: dict[str, V], index: SortedList[str]) -> None:
         self.stored = stored
         self.backlog: deque[list[str]] = deque()
         """Non-empty runs of keys, oldest first. No run is changed in place, so snapshots can share the runs."""
@@ -79,7 +79,7 @@ def end_of_prefix(prefix: str) -> str | None:
 # functions work on its sublists instead. A sublist may end up short, which `SortedList` tolerates, but never empty.
 
 
-def cut_prefix(index: "SortedList[str]", prefix: str) -> list[list[str]]:
+def cut_prefix(index: SortedList[str], prefix: str) -> list[list[str]]:
     """Remove the keys that start with `prefix`, and return them as sorted runs. Takes under 1 ms per million keys."""
     inner: Any = index
     end = end_of_prefix(prefix)
@@ -96,7 +96,7 @@ def cut_prefix(index: "SortedList[str]", prefix: str) -> list[list[str]]:
     return runs
 
 
-def cut_keys(index: "SortedList[str]", keys: list[str]) -> list[list[str]]:
+def cut_keys(index: SortedList[str], keys: list[str]) -> list[list[str]]:
     """Remove those of the sorted `keys` that the index has, and return them as sorted runs.
 
     This takes about 0.1 s per million keys.

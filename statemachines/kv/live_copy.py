@@ -428,7 +428,7 @@ class BlockingLiveCopy(_Copy):
         )  # the parent's thread may have been in the middle of a change
 
 
-_BLOCKING_COPIES: "weakref.WeakValueDictionary[int, BlockingLiveCopy]" = weakref.WeakValueDictionary()
+_BLOCKING_COPIES: weakref.WeakValueDictionary[int, BlockingLiveCopy] = weakref.WeakValueDictionary()
 _PARENT_TASKS: list[asyncio.Task[None]] = []
 """Tasks inherited through a fork. Collecting them would run their cleanup on the parent's connections."""
 

@@ -70,7 +70,7 @@ def stored_size(key: str, stored: Versioned | None) -> int:
 class DryRun:
     """Runs operations on an overlay of the store, to find the errors that depend on earlier operations."""
 
-    def __init__(self, items: Mapping[str, Versioned], index: "SortedList[str]") -> None:
+    def __init__(self, items: Mapping[str, Versioned], index: SortedList[str]) -> None:
         self._items = items
         self._index = index
         self._changed: dict[str, Versioned | None] = {}

@@ -13,7 +13,7 @@ from statemachines.kv.values import (
 )
 
 
-def count_keys(index: "SortedList[str]", prefix: str) -> int:
+def count_keys(index: SortedList[str], prefix: str) -> int:
     last = end_of_prefix(prefix)
     return (len(index) if last is None else index.bisect_left(last)) - index.bisect_left(prefix)
 
@@ -34,7 +34,7 @@ def first_page(keys: Iterable[str], find: Callable[[str], Versioned], prefix: st
 
 
 def walk_folder(
-    index: "SortedList[str]", prefix: str, separator: str, after: str | None, *, reverse: bool
+    index: SortedList[str], prefix: str, separator: str, after: str | None, *, reverse: bool
 ) -> Iterator[tuple[str, bool]]:
     """Yield the names in a folder that follow `after`, each with whether it is a subfolder, whose keys are skipped."""
     start, stop = prefix, end_of_prefix(prefix)

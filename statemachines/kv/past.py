@@ -43,7 +43,7 @@ class PastReader:
 
     history: History
     items: Mapping[str, Versioned]
-    index: "SortedList[str]"
+    index: SortedList[str]
     version: int
     is_temporary: Callable[[str], bool]
     own_range: VersionRange | None = None

@@ -109,7 +109,7 @@ class _Lease(msgspec.Struct):
     ttl: int
     deadline: int
     """The expiry as `Context.monotonic`."""
-    keys: "SortedList[str]"
+    keys: SortedList[str]
 
 
 _PUT_ERRORS = KeyTooLong, NoSuchLease, NoSession, ConflictingExpiry, TooLarge, Unsupported, QuotaExceeded
@@ -911,7 +911,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         if self.__quota is None:
             self.__count_bytes()
 
-    def __restore_records(self, records: "Iterable[Record]") -> None:
+    def __restore_records(self, records: Iterable[Record]) -> None:
         run = []
         for record in records:
             if isinstance(record, LeaseRecord):

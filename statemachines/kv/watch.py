@@ -251,7 +251,7 @@ async def watch_since(client: Client, prefix: str, since: int | datetime | Chang
 
 async def change_pages(
     client: Client, prefix: str, start: int | datetime, after: str | None
-) -> AsyncGenerator[ChangePage, None]:
+) -> AsyncGenerator[ChangePage]:
     """Yield the changes of `watch_since` in pages, and an empty page every few seconds while no key changes."""
     read = client.at(Level.LINEARIZABLE).call_with_position
 

@@ -390,7 +390,7 @@ class LockingClient:
     def _acquire(self, writer: int) -> None:
         try:
             self._client.options(level=Level.LOCAL, deadline=_MAX_LOCK_WAIT).call(Sql.admit, writer)
-        except (BadCommand, CallForbidden):
+        except BadCommand, CallForbidden:
             pass  # Nodes of earlier releases have no such query, and a role may allow writes only.
         except CallError as error:
             # After the longest wait the command goes ahead: open transactions are validated when they commit.

@@ -444,7 +444,7 @@ class Sql(LinkedTables):
         """Run a query. Transaction queries skip the read-only wrapper, because their dry runs may write."""
         try:
             name = _decode_call_name(query).name
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             name = ""
         if name in ("run_step", "step", "acquire_write_lock", "admit", "leave"):
             return Machine.query(self, query)
@@ -486,7 +486,7 @@ class Sql(LinkedTables):
             return []
         try:
             call: Any = self._commands.decode(command)
-        except (ValueError, RecursionError):  # the command fails in the same way
+        except ValueError, RecursionError:  # the command fails in the same way
             return []
         if method is Sql.execute_many:
             return [call.sql]

@@ -326,7 +326,7 @@ class OpenTransactions:
 
         try:
             return db.query(run, may_continue_in_thread=True)
-        except (NotReplicable, NeedsThread):
+        except NotReplicable, NeedsThread:
             return None
         finally:
             if db is not self._db:

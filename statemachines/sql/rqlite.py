@@ -366,7 +366,7 @@ def _value(value: object) -> Value:
         case list():
             try:
                 return Blob(bytes(value))
-            except (TypeError, ValueError):
+            except TypeError, ValueError:
                 raise BadRequest("unsupported type: an array stands for bytes, as in [0, 255]") from None
         case _:
             raise BadRequest("unsupported type: named parameters cannot be mixed with positional ones")
@@ -432,7 +432,7 @@ def _time(value: int | str) -> int | str:
             moment = datetime.fromtimestamp(value / 1000 if abs(value) > 10**12 else value, UTC)
         else:
             moment = datetime.fromisoformat(value)
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return value
     zone = moment.strftime("%z")
     fraction = f".{moment.microsecond:06}".rstrip("0").rstrip(".")

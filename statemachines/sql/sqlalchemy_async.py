@@ -6,7 +6,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from functools import partial
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 from greenlet import getcurrent
 from sqlalchemy import URL, pool
@@ -20,8 +20,6 @@ from statemachines.sql.dbapi.locking import CANCELLATION, Cancellation
 from statemachines.sql.sqlalchemy_dialect import RaftlogDialect
 from statemachines.sql.transaction_steps import Step, StepAnswer
 
-T = TypeVar("T")
-
 
 def _can_await() -> bool:
     """Return whether the caller runs in a greenlet of an event loop. Early SQLAlchemy 2.0 lacks `in_greenlet`."""
@@ -32,7 +30,7 @@ def _can_await() -> bool:
     return getcurrent().parent is not None
 
 
-def _run_in(thread: ThreadPoolExecutor, work: Callable[[], T]) -> T:
+def _run_in[T](thread: ThreadPoolExecutor, work: Callable[[], T]) -> T:
     """Run `work` in the thread and await it. Outside SQLAlchemy's async greenlet, run `work` directly."""
     if not _can_await():
         return work()

@@ -47,7 +47,7 @@ class RaftlogDialect(SQLiteDialect_pysqlite):
         return pool.QueuePool
 
     @classmethod
-    def get_async_dialect_cls(cls, url: URL) -> type["RaftlogDialect"]:
+    def get_async_dialect_cls(cls, url: URL) -> type[RaftlogDialect]:
         """Return the dialect for `create_async_engine`."""
         return import_module("statemachines.sql.sqlalchemy_async").AsyncRaftlogDialect  # type: ignore[no-any-return]
 

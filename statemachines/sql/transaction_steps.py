@@ -204,7 +204,7 @@ class StepRunner:
         self._first_pages: dict[str, int] = {}
         """For each statement with a paged result, the index of the step that returned the first page."""
 
-    def on_snapshot(self, reader: Database) -> "StepRunner":
+    def on_snapshot(self, reader: Database) -> StepRunner:
         """Return a runner that continues this read-only transaction on a snapshot connection."""
         runner = StepRunner(reader, self._transaction, reads=True, level=self._level)
         runner._savepoints, runner._first_pages = self._savepoints, self._first_pages

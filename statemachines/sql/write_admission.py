@@ -67,7 +67,7 @@ def decode_call(command: bytes) -> _Call | None:
     """Decode a command if the write lock has a special rule for it, and otherwise return None."""
     try:
         return _decoder.decode(command)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 
@@ -81,7 +81,7 @@ def may_conflict(call: _Call | None) -> bool:
 class _LockWait(NamedTuple):
     """The wait of a command for the write lock."""
 
-    owner: "WriteAdmission"
+    owner: WriteAdmission
     transaction: Transaction | None
     """The transaction, if the command asks for the lock on its behalf."""
     max_wait: float | None
@@ -186,6 +186,6 @@ class WriteAdmission:
             else:
                 id = self._command_ids.setdefault(caller, next(self._unused_ids))
                 self._lock.acquire(id, caller, shared=True, max_wait=max_wait)
-        except (Locked, Outdated):
+        except Locked, Outdated:
             return False
         return True

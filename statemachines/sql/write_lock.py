@@ -3,12 +3,9 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 from raftlog import AnswerLater, QueryCaller
 from statemachines.sql.errors import Locked, Outdated
-
-T = TypeVar("T")
 
 MAX_IDLE_SECONDS = 5
 """How long a holder of the write lock may keep others waiting without running a statement."""
@@ -265,7 +262,7 @@ class WriteLock:
         self._wake_next()
 
 
-def _remember(transactions: dict[int, T], transaction: int, value: T) -> None:
+def _remember[T](transactions: dict[int, T], transaction: int, value: T) -> None:
     transactions[transaction] = value
     if len(transactions) > _MAX_REMEMBERED:
         del transactions[next(iter(transactions))]

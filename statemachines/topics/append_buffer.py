@@ -96,7 +96,7 @@ class AppendBuffer:
         copy.write([last.read(0, self.size % FILE_BYTES, nonblocking=False)], 0)
         self._files[-1] = copy
 
-    def with_head(self, head: bytes, end: int) -> "AppendBuffer":
+    def with_head(self, head: bytes, end: int) -> AppendBuffer:
         """Return a buffer that has `head` in place of the bytes before `end`. Do not append to this buffer afterwards.
 
         `end - len(head)` must be the start of a file, so that the later files can be reused without a copy.
@@ -261,7 +261,7 @@ def _read_cached(file: int, at: int, size: int) -> bytes:
         bytes_read = os.preadv(file, [buffer], at, os.RWF_NOWAIT)
     except BlockingIOError:
         raise
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         return b""
     if bytes_read < size:
         raise BlockingIOError(f"only {bytes_read} of {size} bytes are in memory")

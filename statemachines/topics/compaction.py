@@ -111,7 +111,7 @@ class Compactor:
         try:
             content = _content(data, batch)
             survivors = [record for record in records(content, batch.records) if self._keeps(record, batch)]
-        except (Unreadable, Malformed):
+        except Unreadable, Malformed:
             self.all_readable = False
             return data
         if not survivors:

@@ -240,7 +240,7 @@ class Group(msgspec.Struct, array_like=True):
         metadata = [data for member in self.members.values() for _, data in member.described.protocols]
         try:
             return {topic for data in metadata for topic in _subscribed_topics(data)}
-        except (struct.error, UnicodeDecodeError):
+        except struct.error, UnicodeDecodeError:
             return None
 
     def member_view(self, member: str) -> Standing | None:
@@ -301,7 +301,7 @@ class Group(msgspec.Struct, array_like=True):
         old, present = (dict(joining.protocols).get(self.protocol, b"") for joining in (previous, new))
         try:
             return set(_subscribed_topics(old)) == set(_subscribed_topics(present))
-        except (struct.error, UnicodeDecodeError):
+        except struct.error, UnicodeDecodeError:
             return old == present
 
     def _has_new_partitions(self, partition_count: Callable[[str], int]) -> bool:
@@ -313,7 +313,7 @@ class Group(msgspec.Struct, array_like=True):
             assigned = [
                 place for member in self.members.values() for place in _assigned_partitions(member.assignment)
             ]
-        except (struct.error, UnicodeDecodeError):
+        except struct.error, UnicodeDecodeError:
             return False
         last = dict(sorted(assigned)) if self.protocol_type == "consumer" else {}
         return any(partition + 1 < partition_count(topic) for topic, partition in last.items())

@@ -74,7 +74,7 @@ class PartitionView(msgspec.Struct, frozen=True, array_like=True):
     @classmethod
     def of_reads(
         cls, parts: list[Part], reads: list[Read], sizes: dict[str, list[int]]
-    ) -> dict[tuple[str, int], "PartitionView"]:
+    ) -> dict[tuple[str, int], PartitionView]:
         """Combine the results of `Topics.read` and `Topics.sizes`. Skip partitions that were deleted meanwhile."""
         return {
             (part.topic, part.partition): cls(

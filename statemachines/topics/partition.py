@@ -71,7 +71,7 @@ class PartitionState(msgspec.Struct, frozen=True, array_like=True):
     open: dict[int, int] = {}
     aborted: list[Aborted] = []
 
-    def common(self) -> "PartitionState":
+    def common(self) -> PartitionState:
         """Return the state that is identical on all replicas, leaving out whatever compaction and codecs change."""
         segments = [
             SegmentState(self.start, 0, segment.written, _REMNANT) if segment.is_remnant else segment
@@ -83,7 +83,7 @@ class PartitionState(msgspec.Struct, frozen=True, array_like=True):
         aborted = _ended_from(self.aborted, last[0].base if last else self.end)
         return msgspec.structs.replace(self, segments=last, compacted=Compacted(), aborted=aborted)
 
-    def encodable(self) -> "PartitionState":
+    def encodable(self) -> PartitionState:
         """Return the state without unused fields that earlier releases lack, since replicas compare the bytes."""
         state = self
         if self.compacted is not None and not self.compacted.skipped_ms:

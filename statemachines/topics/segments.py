@@ -126,7 +126,7 @@ class Segment:
             default=-1,
         )
 
-    def erased_before(self, offset: int) -> list["Segment"]:
+    def erased_before(self, offset: int) -> list[Segment]:
         """Return the segments that replace this segment, and that have no bytes of the records before `offset`.
 
         A batch that cannot be decoded stays whole, in a remnant whose `base` is before `offset`.
@@ -176,18 +176,18 @@ class Segment:
         self._times = array("q", saved.times)
         self._content.restore(pieces)
 
-    def _remnant(self, data: bytes, offset: int) -> "Segment":
+    def _remnant(self, data: bytes, offset: int) -> Segment:
         """Return a segment with a batch's records from `offset` on."""
         try:
             data = data and without_records_before(data, Batch.read(data), offset)
-        except (Unreadable, NoCodec, Malformed):
+        except Unreadable, NoCodec, Malformed:
             offset = Batch.read(data).offset
         remnant = Segment(offset, self._folder)
         remnant.fill([data] if data else [])
         remnant.written, remnant.is_remnant = self.written, True
         return remnant
 
-    def _suffix(self, place: int, base: int) -> "Segment":
+    def _suffix(self, place: int, base: int) -> Segment:
         """Return a segment with the batches from position `place` on. Padding keeps them in their files."""
         dropped = file_start(place - HEADER_BYTES)
         suffix, kept = Segment(base, self._folder), bisect_right(self._positions, place)

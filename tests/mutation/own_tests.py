@@ -49,7 +49,7 @@ def _test_fails(test: str) -> bool:
             outcome = function(**arguments)
             if inspect.iscoroutine(outcome):
                 (run_in_virtual_time if _in_virtual_time(module, function) else asyncio.run)(outcome)
-        except (Exception, pytest.fail.Exception):  # noqa: BLE001 - it passes without the bug: whatever it is comes of it
+        except Exception, pytest.fail.Exception:  # noqa: BLE001 - it passes without the bug: whatever it is comes of it
             return True
     return False
 

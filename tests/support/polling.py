@@ -79,6 +79,6 @@ def _timeout_message(condition: Callable[[], object], timeout: float | None, wha
     if not what:
         try:
             what = inspect.getsource(condition).strip()
-        except (OSError, TypeError):  # a partial or a built-in has no source
+        except OSError, TypeError:  # a partial or a built-in has no source
             what = repr(condition)
     return f"timed out after {timeout} s while waiting for: {what}"

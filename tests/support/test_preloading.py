@@ -14,7 +14,7 @@ from tests.support.processes import process, run_program, running_node
 pytestmark = [
     pytest.mark.medium,
     pytest.mark.real,
-    pytest.mark.skipif(not preloading.IS_SUPPORTED, reason="it needs Linux and Python 3.11"),
+    pytest.mark.skipif(not preloading.IS_SUPPORTED, reason="it needs Linux and Python 3.15"),
 ]
 
 

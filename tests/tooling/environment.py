@@ -23,7 +23,7 @@ PIP = os.path.join(VENV, "bin", "pip")
 RUNTIME_STAMP = os.path.join(VENV, ".stamp-runtime")
 FULL_STAMP = os.path.join(VENV, ".stamp")
 PYPROJECT = os.path.join(ROOT, "pyproject.toml")
-OLDEST = (3, 11)
+OLDEST = (3, 15)
 TERMINAL_SECONDS, LOG_SECONDS = 1, 10
 
 
@@ -35,7 +35,7 @@ def check_python() -> None:
     if sys.version_info[:2] < OLDEST:
         sys.exit(
             "raftlog needs Python %d.%d or newer, but %s is Python %s; name a newer one, for example: "
-            "make venv PYTHON=python3.12" % (OLDEST[0], OLDEST[1], sys.executable, version)
+            "make venv PYTHON=python3.15" % (OLDEST[0], OLDEST[1], sys.executable, version)
         )
     try:
         import ensurepip  # noqa: F401
@@ -88,8 +88,6 @@ def install(*, with_tools: bool) -> None:
     if not works():
         print("Making .venv with Python %d.%d.%d ..." % sys.version_info[:3], flush=True)
         subprocess.run([sys.executable, "-m", "venv", "--clear", VENV], check=True)
-        # The pip that comes with Python 3.11 works too, but takes over twice as long.
-        subprocess.run([*pip, "pip>=25.1"], check=False)
     if with_tools:
         print(
             "Installing raftlog and its development tools into .venv; the first time takes a minute or two."

@@ -1,4 +1,4 @@
-"""Tests raftlog with the lowest version of each dependency and extra that pyproject.toml allows.
+"""Installs raftlog as users do, and tests it with the lowest allowed version of each dependency and extra.
 
 The argument names the interpreter for the tests.
 """
@@ -7,8 +7,6 @@ import subprocess
 import sys
 import tomllib
 from pathlib import Path
-
-from pythons import EXTRAS_TESTS, extras, pip_install
 
 ROOT = Path(__file__).resolve().parents[2]
 PLACE = ROOT / "build" / "lowest"
@@ -23,26 +21,31 @@ TESTS = (
     "tests/raftlog/server/http",
     "tests/statemachines/sql/django/test_operations.py",
     "tests/statemachines/sql/test_sqlalchemy_dialect.py",
-    # CI runs the other suites on conda-forge's Python, which has a newer SQLite and lacks some calls of Linux.
     "tests/raftlog/sqlite",
     "tests/raftlog/util/worker",
     "tests/statemachines/topics/test_machine.py",
-    *EXTRAS_TESTS,
+    "tests/raftlog/archive/files/test_store_bucket_quirks.py",
+    "tests/raftlog/archive/writing/test_snapshots_key_change.py",
+    "tests/statemachines/topics/links/test_json_schema.py",
 )
 
 
 def requirements() -> list[str]:
     """Return every dependency and extra pinned to its lower bound, and the test tools."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    tools = [tool for tool in project["optional-dependencies"]["dev"] if tool.startswith(TOOLS)]
-    return [each.replace(">=", "==") for each in project["dependencies"] + extras()] + tools
+    groups = project["optional-dependencies"]
+    tools = [tool for tool in groups["dev"] if tool.startswith(TOOLS)]
+    extras = [each for name, group in groups.items() if name not in ("dev", "docs") for each in group]
+    return [each.replace(">=", "==") for each in project["dependencies"] + extras] + tools
 
 
 def main(interpreter: str) -> int:
     """Install the lowest versions, run the demo and the tests, and return the exit code."""
     python = PLACE / "bin" / "python"
     subprocess.run([interpreter, "-m", "venv", "--clear", "--without-pip", PLACE], check=True)
-    subprocess.run(pip_install(python, ROOT, *requirements()), cwd=ROOT, check=True)
+    # Most modules are never imported, so none is compiled.
+    install = [sys.executable, "-m", "pip", "--quiet", "--python", python, "install", "--no-compile"]
+    subprocess.run([*install, ROOT, *requirements()], cwd=ROOT, check=True)
     job = subprocess.run([python, "-m", "raftlog", "demo"], cwd=ROOT, check=False).returncode
     chosen = ["-n", "auto", "--maxprocesses", "8", "-m", "not slow and not accept", *TESTS]
     return job or subprocess.run([python, "-m", "pytest", *chosen], cwd=ROOT, check=False).returncode

@@ -55,7 +55,7 @@ def test_ci_runs_every_part_and_fails_when_one_fails(tmp_path: pathlib.Path, fai
         check=False,
     )
     assert done.returncode == code
-    parts = ["check site", "test-slow test-pythons test-lowest test-spaced", "rehearse sim"]
+    parts = ["check site", "test-slow test-lowest test-spaced", "rehearse sim"]
     ends = [f"make {part}: exit code {int(part.split()[0] == failing)}" for part in parts]
     lines = [line.partition(" after ")[0] for line in done.stdout.splitlines()]
     assert lines == [*(f"ran {part}" for part in parts), *ends, "times"]

@@ -66,7 +66,7 @@ class FrontEnd:
             with suppress(EtcdError):  # there is no leader yet
                 return await self._services.announce()
 
-    def _handler(self, rpc: str, request_type: str) -> "grpc.RpcMethodHandler[bytes, bytes]":
+    def _handler(self, rpc: str, request_type: str) -> grpc.RpcMethodHandler[bytes, bytes]:
         """Route an RPC such as `DeleteRange` to `Services.delete_range`.
 
         On the wire, a unary call is a stream with one message each way, so one kind of handler serves all RPCs.
@@ -74,7 +74,7 @@ class FrontEnd:
         method = getattr(self._services, re.sub(r"\B(?=[A-Z])", "_", rpc).lower())
 
         async def handle(
-            bodies: AsyncIterator[bytes], context: "grpc.aio.ServicerContext[bytes, bytes]"
+            bodies: AsyncIterator[bytes], context: grpc.aio.ServicerContext[bytes, bytes]
         ) -> None:
             async def send(response: Any) -> None:
                 response.header.cluster_id = self._node.cluster % 2**64

@@ -29,7 +29,7 @@ class Replica:
         await _retry(lambda: self.node.catch_up(0))
 
 
-async def _retry(attempt: Callable[[], Awaitable[R]]) -> R:
+async def _retry[R](attempt: Callable[[], Awaitable[R]]) -> R:
     try:
         async with asyncio.timeout(TIMEOUT_SECONDS):
             while True:
@@ -37,7 +37,7 @@ async def _retry(attempt: Callable[[], Awaitable[R]]) -> R:
                     return await attempt()
                 except CallFailed:  # the attempt had no effect
                     await asyncio.sleep(RETRY_SECONDS)
-    except (CallUnknown, TimeoutError):  # a command may have been applied, so a retry could apply it twice
+    except CallUnknown, TimeoutError:  # a command may have been applied, so a retry could apply it twice
         raise Reason.TIMEOUT.error() from None
     except MachineFault as fault:  # for example, the result is too large for the leader to pass to this node
         raise EtcdError("INTERNAL", f"the request ran, but has no response: {fault}") from None

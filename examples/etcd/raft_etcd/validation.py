@@ -1,14 +1,11 @@
 """The rules for requests that do not depend on the state."""
 
 from collections.abc import Sequence
-from typing import TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
 from raft_etcd import etcd_pb2 as pb
 from raft_etcd.errors import Reason
-
-M = TypeVar("M", bound=Message)
 
 MAX_OPERATIONS = 128
 MAX_TOTAL_OPERATIONS = 1024
@@ -26,7 +23,7 @@ def covers(keys: KeyRange, key: bytes) -> bool:
     return keys.key <= key and (keys.range_end == OPEN_END or key < keys.range_end)
 
 
-def parse(kind: type[M], body: bytes) -> M:
+def parse[M: Message](kind: type[M], body: bytes) -> M:
     try:
         return kind.FromString(body)
     except DecodeError:

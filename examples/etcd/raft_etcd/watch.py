@@ -68,7 +68,7 @@ class WatchStream:
                     async with self._lock:
                         await self._handle(request)
                         await self._deliver()
-        except ExceptionGroup as errors:  # before Python 3.11.4, `except*` would wrap the error again
+        except ExceptionGroup as errors:
             if errors.split(EtcdError)[1] is not None:
                 raise
             raise errors.exceptions[0] from None

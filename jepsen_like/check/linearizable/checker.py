@@ -244,7 +244,7 @@ class _Check:
         orders = {partition.key: tuple(partition.search.order()) for partition in self._partitions}
         return Linearizability(Verdict.VALID, size, budget.spent, None, orders)
 
-    def _search_round_robin(self, allowance: _Budget) -> "_Partition | None":
+    def _search_round_robin(self, allowance: _Budget) -> _Partition | None:
         """Advance all searches round-robin in growing slices, and return the first object found non-linearizable."""
         for partition in self._partitions:
             if partition.search.found is False:  # quickly refuted, whatever the limits
@@ -259,7 +259,7 @@ class _Check:
             max_steps = min(max_steps * 2, _MAX_SLICE)
         return None
 
-    def _find_earliest_violation(self, broken: "_Partition") -> Impossible:
+    def _find_earliest_violation(self, broken: _Partition) -> Impossible:
         """Find the first impossible event over all objects.
 
         An undecided object may fail earlier than `broken`. This phase may take as many steps as the search for the
@@ -296,7 +296,7 @@ class _Partition:
         """The number of operations that took effect or may have taken effect."""
         return sum(operation.outcome is not EventType.FAIL for operation in self._operations)
 
-    def prefix(self, position: int) -> "_Partition":
+    def prefix(self, position: int) -> _Partition:
         """Return a new partition with only what was known right after the event at `position`."""
         return _Partition(self.key, self._model, self._upto(position))
 

@@ -148,7 +148,7 @@ class _Chart:
     culprit: Hashable
 
     @staticmethod
-    def of(history: History, shown: Sequence[Operation], impossible: Impossible) -> "_Chart":
+    def of(history: History, shown: Sequence[Operation], impossible: Impossible) -> _Chart:
         last = impossible.event
         moments = {operation.invoked for operation in shown}
         moments |= {

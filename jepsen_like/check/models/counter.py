@@ -156,7 +156,7 @@ def _completion(operation: Operation) -> int:
     return operation.returned
 
 
-def _stale_read(adds: list["_Add"], reads: list[Operation], distances: dict[int, int]) -> Operation | None:
+def _stale_read(adds: list[_Add], reads: list[Operation], distances: dict[int, int]) -> Operation | None:
     """Return the first read that shows less than an earlier read plus the additions certainly between them."""
     moments: list[tuple[float, int, Operation | None]] = []  # (event, change of the in-flight sum, read)
     for add in adds:

@@ -124,7 +124,7 @@ class Model:
         """
         return True
 
-    def fitted(self, operations: Sequence[Operation]) -> "Model":
+    def fitted(self, operations: Sequence[Operation]) -> Model:
         """Return a model specialized to these operations on one object, which can prune dead ends earlier.
 
         The specialized `step` may return `ILLEGAL` whenever the remaining operations could not be linearized

@@ -114,7 +114,7 @@ class GrpcRelay(grpc.GenericRpcHandler):
         if self._calls:
             await asyncio.wait(self._calls)
 
-    def service(self, details: grpc.HandlerCallDetails) -> "grpc.RpcMethodHandler[Any, Any]":
+    def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler[Any, Any]:
         async def handle(_: object, context: Any) -> None:
             task = asyncio.current_task()
             assert task is not None, "a call is served by a task"

@@ -46,7 +46,7 @@ class Containers:
         """Use the Compose file `file`, which must define the services n1, n2 and n3."""
         self._file = file
 
-    def nodes(self, trial: Trial, machine: str, directory: Path, random: Random) -> "ContainerCluster":
+    def nodes(self, trial: Trial, machine: str, directory: Path, random: Random) -> ContainerCluster:
         return ContainerCluster(self._file, machine, directory, random)
 
     def client(
@@ -104,7 +104,7 @@ class ContainerCluster(RaftlogCluster[Container]):
         )
         self._stack = AsyncExitStack()
 
-    async def __aenter__(self) -> "ContainerCluster":
+    async def __aenter__(self) -> ContainerCluster:
         self._directory.mkdir(parents=True, exist_ok=True)
         command = await compose_command()
         self._compose = (*command, "--file", str(self._file), "--project-name", self._project)
@@ -168,7 +168,7 @@ class DockerCarrier:
         self._disconnected: set[str] = set()
         self._updating: asyncio.Task[None]
 
-    async def __aenter__(self) -> "DockerCarrier":
+    async def __aenter__(self) -> DockerCarrier:
         self._updating = asyncio.create_task(self._update(), name="attachments")
         return self
 
@@ -227,6 +227,6 @@ def _has_process(project: str) -> bool:
         os.kill(int(project.removeprefix(PROJECT_PREFIX).partition("-")[0]), 0)
     except ProcessLookupError:
         return False
-    except (PermissionError, ValueError):
+    except PermissionError, ValueError:
         return True  # another user's process, or a project that this program did not create
     return True

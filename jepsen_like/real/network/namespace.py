@@ -72,7 +72,7 @@ class Namespace:
         self.tun = -1
         """The file descriptor of the TUN device, or -1 while the device is closed."""
 
-    async def __aenter__(self) -> "Namespace":
+    async def __aenter__(self) -> Namespace:
         # The holder process keeps the namespace alive while the node is down. The holder exits with this process,
         # because its standard input closes.
         self._holder = await asyncio.create_subprocess_exec(

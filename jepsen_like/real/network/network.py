@@ -57,7 +57,7 @@ class Network:
         """The generator of all delays and losses."""
         self._carrier = carriers(addresses, self.paths, random)
 
-    async def __aenter__(self) -> "Network":
+    async def __aenter__(self) -> Network:
         await self._carrier.__aenter__()
         return self
 

@@ -40,7 +40,7 @@ class Proxies:
         }
         self._stack = AsyncExitStack()
 
-    async def __aenter__(self) -> "Proxies":
+    async def __aenter__(self) -> Proxies:
         async with AsyncExitStack() as stack:
             for proxy in self._proxies.values():
                 await stack.enter_async_context(proxy)
@@ -115,10 +115,8 @@ class LoopbackServer(ABC):
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         async def serve() -> None:
-            try:
+            with suppress(OSError):  # one end has closed the connection, so the other is closed, too
                 await self._serve(reader, writer)
-            except* OSError:
-                pass  # one end has closed the connection, so the other is closed, too
 
         writer.transport.set_write_buffer_limits(0)  # the abort at the end discards buffered data
         task = asyncio.get_running_loop().create_task(serve(), name="connection")

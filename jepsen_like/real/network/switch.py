@@ -45,7 +45,7 @@ class Switch:
         self._wires: dict[Link, Wire] = {}
         self._stack = AsyncExitStack()
 
-    async def __aenter__(self) -> "Switch":
+    async def __aenter__(self) -> Switch:
         check_namespace_support()
         async with AsyncExitStack() as stack:
             for name, address in self._addresses.items():

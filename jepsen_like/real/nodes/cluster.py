@@ -217,7 +217,7 @@ class ProcessCluster(RaftlogCluster[Host]):
                     shards=shards,
                     replicas=replicas or min(DEFAULT_REPLICAS, len(self.addresses)),
                 )
-            except (ChangeUnknown, Unled, Unreachable):
+            except ChangeUnknown, Unled, Unreachable:
                 return False
             except ChangeNotDone as problem:
                 raise HostFailed(f"{flag.name} cannot be added: {problem}") from None
@@ -236,7 +236,7 @@ class ProcessCluster(RaftlogCluster[Host]):
                 is_placed = any(row.name == name and row.replicas for row in await list_machines(members))
                 default = 0 if is_placed else min(DEFAULT_REPLICAS, len(self.members))
                 await split_machine(members, name, shards, replicas=replicas or default)
-            except (Unled, Unreachable):
+            except Unled, Unreachable:
                 return False
             except ChangeUnknown as problem:
                 raise HostFailed(str(problem)) from None

@@ -7,7 +7,7 @@ for the nodes to converge.
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 from jepsen_like.real.system import HostFailed, NodeUnderTest
 from raftlog.admin import GroupStatus, Operator, Refused, StatusReply, Unreachable
@@ -24,7 +24,7 @@ START_TIMEOUT = 180.0
 _MIN_POLL, _MAX_POLL = 0.05, 0.25
 
 
-class NodeCluster(Generic[N]):
+class NodeCluster[N: NodeUnderTest]:
     """A base class for the `Nodes` of any system under test."""
 
     hosts: Mapping[str, N]

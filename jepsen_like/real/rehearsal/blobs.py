@@ -50,5 +50,5 @@ async def _read_blob(reader: asyncio.StreamReader) -> bytes | None:
     try:
         size = int(await reader.readline())
         return await reader.readexactly(size) if size <= MAX_BYTES else None
-    except (ValueError, EOFError):
+    except ValueError, EOFError:
         return None

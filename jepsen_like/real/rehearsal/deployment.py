@@ -246,7 +246,7 @@ class Deployment:
                 session.get(url, headers=headers, ssl=self.ssl_context()) as response,
             ):
                 return response.status, await response.text()
-        except (aiohttp.ClientError, OSError):
+        except aiohttp.ClientError, OSError:
             return 0, ""
 
     # -- credentials

@@ -93,7 +93,7 @@ def take_sample(pid: int, *, time: float, writes: int) -> Sample:
     try:
         descriptors, status = len(os.listdir(f"/proc/{pid}/fd")), _status(pid)
         memory = (status["RssAnon"] + status.get("VmSwap", 0)) << 10
-    except (OSError, KeyError):  # a zombie has a status without memory
+    except OSError, KeyError:  # a zombie has a status without memory
         raise ProcessLookupError(pid) from None
     return Sample(time, writes, descriptors, status["Threads"], memory)
 
@@ -109,7 +109,7 @@ def peak_memory(pid: int, *, reset: bool = False) -> int:
             Path(f"/proc/{pid}/clear_refs").write_text("5")
     try:
         return _status(pid)["VmHWM"] << 10
-    except (OSError, KeyError):
+    except OSError, KeyError:
         raise ProcessLookupError(pid) from None
 
 

@@ -178,7 +178,7 @@ class RunningLoad:
                 async with self._connect_first() as client:
                     for request in requests:
                         await self._workload.perform(client, request, FIRST_AND_LAST_CLIENT)
-            except (CallFailed, CallUnknown):
+            except CallFailed, CallUnknown:
                 return False
             return True
 

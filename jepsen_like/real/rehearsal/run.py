@@ -166,7 +166,7 @@ class _Rehearsal:
                     deployment.addresses(), tls=deployment.tls_files("app"), machine=STORE
                 ) as client:
                     await client.call(KeyValue.put, "last", value.encode())
-            except (CallFailed, CallUnknown):
+            except CallFailed, CallUnknown:
                 return False
             return True
 

@@ -2,12 +2,10 @@
 
 from collections.abc import Iterator, Sequence
 from random import Random
-from typing import Literal, TypeVar, get_args
+from typing import Literal, get_args
 
 import msgspec
 from msgspec.structs import replace
-
-T = TypeVar("T")
 
 Change = Literal["code", "library", "data", "setting", "field", "client"]
 Method = Literal["rolling", "at-once", "canary", "empty-hosts"]
@@ -137,6 +135,6 @@ def _generate_kill(random: Random, nodes: int, rounds: int) -> Kill:
     )
 
 
-def _shuffled_rounds(random: Random, values: Sequence[T]) -> Iterator[T]:
+def _shuffled_rounds[T](random: Random, values: Sequence[T]) -> Iterator[T]:
     while True:
         yield from random.sample(values, len(values))

@@ -76,7 +76,7 @@ def _verdict(result: CheckerVerdict) -> Sequence[str]:
     return escape(descriptions.guarantee(result)) + sentences, escape(result.checker), verdict
 
 
-def _figures(report: Report, plots: "_Plots") -> Iterator[tuple[str, str]]:
+def _figures(report: Report, plots: _Plots) -> Iterator[tuple[str, str]]:
     stats = report.figures
     yield f"{stats.ok:,}", "succeeded"
     yield f"{stats.failed:,}", "failed"

@@ -138,7 +138,7 @@ class Ledger:
         self._file.write(msgspec.json.encode(value) + b"\n")
         self._file.flush()
 
-    def __enter__(self) -> "Ledger":
+    def __enter__(self) -> Ledger:
         return self
 
     def __exit__(

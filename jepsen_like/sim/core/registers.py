@@ -65,7 +65,7 @@ class Registers:
     values: dict[str, str] = field(default_factory=dict)
     sessions: dict[int, tuple[int, bool]] = field(default_factory=dict)
 
-    def copy(self) -> "Registers":
+    def copy(self) -> Registers:
         return Registers(self.applied, self.digest, dict(self.values), dict(self.sessions))
 
     def apply(self, entry: Entry) -> Effect | None:

@@ -49,7 +49,7 @@ class History(msgspec.Struct, frozen=True):
     reads: tuple[Read, ...] = ()
     witnesses: WitnessHistory = WitnessHistory()
 
-    def after(self, step: StepResult, before: Node, node: Node, nodes: Sequence[Node]) -> "History":
+    def after(self, step: StepResult, before: Node, node: Node, nodes: Sequence[Node]) -> History:
         """Check one node's handling of an input against the history, and return the new history.
 
         `nodes` are all nodes after the input.

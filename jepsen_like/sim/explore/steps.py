@@ -5,7 +5,6 @@ Nodes share nothing except messages, so the result of an input does not depend o
 
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from jepsen_like.sim.explore.action import Kind
 from jepsen_like.sim.explore.nodes.node import Node
@@ -18,10 +17,8 @@ from raftlog.core.message import Message, PreVoteRequest, PreVoteResponse
 from raftlog.core.ready import Fetch
 from raftlog.core.roles.candidate import PreCandidate
 
-T = TypeVar("T")
 
-
-class Interner(Generic[T]):
+class Interner[T]:
     """An interning table that numbers values from 0 on, and gives equal values the same number."""
 
     def __init__(self) -> None:
@@ -60,7 +57,7 @@ class StepResult:
     is_no_op: bool = False
     """Whether the step changed nothing and sent no message."""
 
-    def add(self, other: "StepResult") -> int:
+    def add(self, other: StepResult) -> int:
         """Merge a following step into this step, and return the number of the resulting node state."""
         self.node = other.node
         self.sent = tuple(dict.fromkeys(self.sent + other.sent))

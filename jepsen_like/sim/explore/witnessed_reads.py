@@ -26,7 +26,7 @@ class WitnessResponses(msgspec.Struct, frozen=True):
     """The accepted lists, each with its read index."""
 
     @staticmethod
-    def of(node: Node, ids: Sequence[NodeId]) -> "WitnessResponses":
+    def of(node: Node, ids: Sequence[NodeId]) -> WitnessResponses:
         """Ask a node with all lists of fewer than all `ids`, which may repeat a node and may name the leader."""
         role = node.core.role
         lists = (
@@ -46,7 +46,7 @@ class WitnessHistory(msgspec.Struct, frozen=True, cache_hash=True):
     stale: frozenset[tuple[Witnesses, Index]] = frozenset()
     """The read indexes that a leader gave while a higher index was committed."""
 
-    def after(self, responses: Sequence[WitnessResponses], committed: Index) -> "WitnessHistory":
+    def after(self, responses: Sequence[WitnessResponses], committed: Index) -> WitnessHistory:
         """Add the responses of all nodes in a state with `committed` entries.
 
         Raises:

@@ -45,7 +45,7 @@ class ShelfModel:
         ending: Ending = failure if random.random() < 0.25 else "returns"
         return Program(self.key, self.revision, steps, ending)
 
-    def after(self, program: Program) -> tuple["ShelfModel", Outcome]:
+    def after(self, program: Program) -> tuple[ShelfModel, Outcome]:
         """Return the shelf after a program, and the program's outcome."""
         # Copying each box by itself ends the aliases of the previous program.
         boxes = {slot: box.copy() for slot, box in self.boxes.items()}

@@ -1,14 +1,12 @@
 """Runs blocking code, such as SQL clients and the archiver's file operations, in greenlets instead of threads."""
 
 from collections.abc import Awaitable, Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from greenlet import getcurrent, greenlet
 
-T = TypeVar("T")
 
-
-async def run_blocking(work: Callable[[], T]) -> T:
+async def run_blocking[T](work: Callable[[], T]) -> T:
     """Run `work` in a greenlet and return its result, awaiting whatever the work passes to `wait_for`."""
     running = greenlet(work)
     waits_for: Any = running.switch()
@@ -23,7 +21,7 @@ async def run_blocking(work: Callable[[], T]) -> T:
     return value
 
 
-def wait_for(awaitable: Awaitable[T]) -> T:
+def wait_for[T](awaitable: Awaitable[T]) -> T:
     """Suspend the current `run_blocking` greenlet until `awaitable` completes, and return the result."""
     parent = getcurrent().parent
     assert parent is not None, "only the work of `run_blocking` can block"

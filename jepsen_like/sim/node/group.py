@@ -68,7 +68,7 @@ class SimGroup:
         """The split that has started this group's children."""
         self._born_with: set[int] = set()
 
-    def descend_from(self, parent: "SimGroup", split: Split) -> None:
+    def descend_from(self, parent: SimGroup, split: Split) -> None:
         """Make this new group a child, whose log continues after its parent's seal."""
         seal = split.seal_of(parent.id)
         assert seal is not None, f"{split} has not started the children of group {parent.id}"

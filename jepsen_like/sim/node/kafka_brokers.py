@@ -56,7 +56,7 @@ class SimBroker:
         self._context = copy_context()
 
     @staticmethod
-    def at(network: SimNetwork, host: str) -> "SimBroker | None":
+    def at(network: SimNetwork, host: str) -> SimBroker | None:
         broker = network.listener(_SERVICE, f"{host}:{_PORT}")
         return broker if isinstance(broker, SimBroker) and broker.is_up else None
 

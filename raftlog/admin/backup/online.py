@@ -431,7 +431,7 @@ class _GroupCopy:
             manifest = await self._newest_manifest(address, status, replica)
         try:
             await self._copy_parts(address, status.name, manifest)
-        except (Unreachable, Refused):
+        except Unreachable, Refused:
             self._broken_transfers += 1
             raise
         self._checkpoints.wanted.pop(self._group, None)

@@ -110,7 +110,7 @@ class BackupFolder:
                     return tuple(
                         member.client_address for member in manifest.meta.membership.membership.members
                     )
-            except (OSError, BackupRefused, BackupDamaged):
+            except OSError, BackupRefused, BackupDamaged:
                 continue
         return ()
 

@@ -156,7 +156,7 @@ def _has_keys(directory: Path, offline: OfflineGroup) -> bool:
         return True
     try:
         seal = StreamReader(read_stream(directory, offline.snapshot)).head().seal
-    except (UnusableFile, SnapshotRefused):
+    except UnusableFile, SnapshotRefused:
         return True  # the replay reports the error
     return seal is None or not seal.is_released
 

@@ -142,7 +142,7 @@ class Members:
         self._answering = [address for address, answer in answers.items() if isinstance(answer, StatusReply)]
         return views
 
-    def answering(self) -> "Members":
+    def answering(self) -> Members:
         """Return a copy that starts with the nodes that `groups` last reached, since a hung node delays every poll."""
         return Members(self.operator, self._answering or self.known, self._on_following)
 
@@ -278,7 +278,7 @@ class Members:
         """Return whether the changes are already in force, for example because an earlier request succeeded."""
         try:
             return is_done((await self.view()).membership, changes)
-        except (Unreachable, Unled):
+        except Unreachable, Unled:
             return False
 
     async def until_voter(
@@ -294,7 +294,7 @@ class Members:
         while asyncio.get_running_loop().time() < deadline:
             try:
                 view = await self.view()
-            except (Unreachable, Unled):
+            except Unreachable, Unled:
                 await asyncio.sleep(_POLL_SECONDS)
                 continue
             on_view(view)

@@ -199,7 +199,7 @@ async def _earliest_invitation(operator: Operator, view: MembersView, node: Node
     async def ask(address: str) -> Invitation | None:
         try:
             return await operator.invite(address)
-        except (Unreachable, Refused):
+        except Unreachable, Refused:
             return None  # the node is down, or has not joined yet
 
     others = [member.client_address for member in view.membership.members if member.id != node]

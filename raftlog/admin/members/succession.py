@@ -113,7 +113,7 @@ class Succession:
                 ):
                     await members.change([Remove(self._node.id)], expected=view.index, all_groups=False)
                     return True
-            except (Unreachable, Refused, Unled, ChangeNotDone, ChangeUnknown):
+            except Unreachable, Refused, Unled, ChangeNotDone, ChangeUnknown:
                 pass
             await asyncio.sleep(_RETRY_SECONDS)
         return False

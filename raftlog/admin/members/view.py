@@ -79,7 +79,7 @@ class MembersView:
     list_changes: int = 0
 
     @classmethod
-    def of(cls, address: str, status: StatusReply, of_group: GroupId = META_GROUP) -> "MembersView | None":
+    def of(cls, address: str, status: StatusReply, of_group: GroupId = META_GROUP) -> MembersView | None:
         """Build the view of a group from a node's status. Return None unless the node leads the group."""
         versions = {replica.group: replica.does.vocabulary for replica in status.groups}
         group = next((replica for replica in status.groups if replica.group == of_group), None)

@@ -343,7 +343,7 @@ class ArchiveFiles:
             else:
                 for _ in _decompress(content):
                     pass
-        except (FileMissing, ValueError, zstandard.ZstdError):
+        except FileMissing, ValueError, zstandard.ZstdError:
             return False
         return True
 

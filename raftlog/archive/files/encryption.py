@@ -25,7 +25,7 @@ class Keys:
         self._identities = [_identity(secret) for secret in self.secrets]
 
     @staticmethod
-    def of_file(file: Path) -> "Keys":
+    def of_file(file: Path) -> Keys:
         """Load the secret keys from a file in the format of `age-keygen`. Raises ArchiveError."""
         try:
             lines = decode_text(read_file(file)).upper().split()

@@ -125,7 +125,7 @@ class DirectoryStore:
         with self._translating_errors("read"):
             try:
                 return (self._directory / name).read_bytes()
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 raise FileMissing(f"{self.place}/{name} is missing") from None
 
     def names(self, folder: str) -> list[str]:

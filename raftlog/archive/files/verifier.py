@@ -21,7 +21,7 @@ class Verifier:
         """The names of the encrypted files that had no checksum at the last `refresh`."""
         self.bytes_read = 0
 
-    def refresh(self) -> "Verifier":
+    def refresh(self) -> Verifier:
         """Find the files that have no checksum, and return this verifier."""
         self.unverifiable = self._files.unverifiable()
         return self

@@ -43,7 +43,7 @@ class AttachedState(NamedTuple):
     """Whether group 0 has added the group by the time of the cut."""
 
     @classmethod
-    def of(cls, home: Past[Any], past: Past[Any]) -> "AttachedState":
+    def of(cls, home: Past[Any], past: Past[Any]) -> AttachedState:
         summary = home.state.summarize_attached(past.state)
         return cls(past.history.shard, summary, past.position, past.log_time)
 

@@ -76,7 +76,7 @@ def _texts_of(body: bytes) -> Iterator[str]:
     yield body.decode(errors="replace")
     try:
         pending = split_call(body)[1:]
-    except (ValueError, RecursionError):  # the state machine takes raw bytes
+    except ValueError, RecursionError:  # the state machine takes raw bytes
         return
     while pending:
         match value := pending.pop():
@@ -164,7 +164,7 @@ def _arguments(
             bytes(argument) if isinstance(argument, msgspec.Raw) else argument
             for argument in masked_call(kind, body)[1:]
         ]
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return [body]
 
 
@@ -178,5 +178,5 @@ def _plain_result(result: Result, method: Method[..., ..., Any] | None) -> objec
             pass
     try:
         return msgspec.msgpack.decode(result.body) if result.body else None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return result.body

@@ -83,7 +83,7 @@ class Differences(msgspec.Struct, kw_only=True):
         if len(self.changed) < MAX_LISTED:
             self.changed.append(changed)
 
-    def include(self, shard: "Differences") -> None:
+    def include(self, shard: Differences) -> None:
         """Add one shard's differences to the totals of the state machine."""
         self.commands += shard.commands
         self.count += shard.count

@@ -107,14 +107,14 @@ class History:
             self._noted.add(text)
             self._on_note(text)
 
-    def at(self, moment: Moment) -> list["MachineHistory"]:
+    def at(self, moment: Moment) -> list[MachineHistory]:
         """Return one state machine per name, with its attached groups, and all its present and former shards.
 
         For a name that was reused, return the state machine that had the name at the moment, or else the last one.
         """
         return [shard for shards in self._shards_by_name(moment).values() for shard in shards]
 
-    def _shards_by_name(self, moment: Moment) -> dict[str, list["MachineHistory"]]:
+    def _shards_by_name(self, moment: Moment) -> dict[str, list[MachineHistory]]:
         by_name: dict[str, list[MachineHistory]] = {}
         root = attrgetter("place.root")
         for _, members in groupby(sorted(self.machines.values(), key=root), key=root):
@@ -126,7 +126,7 @@ class History:
                 by_name[shards[0].machine_name] = shards
         return by_name
 
-    def choose(self, moment: Moment, name: str = "", kind: str = "") -> "MachineHistory":
+    def choose(self, moment: Moment, name: str = "", kind: str = "") -> MachineHistory:
         """Select one log like `choose_shards`, and reject a name that stands for several shards."""
         if len(shards := self.choose_shards(moment, name, kind)) > 1:
             raise NotArchived(name_one_shard(shards, "each has its own log"))
@@ -139,7 +139,7 @@ class History:
             return first.machine_name
         return name.strip().lower() if first.place.is_split else first.name
 
-    def choose_shards(self, moment: Moment, name: str = "", kind: str = "") -> list["MachineHistory"]:
+    def choose_shards(self, moment: Moment, name: str = "", kind: str = "") -> list[MachineHistory]:
         """Select a state machine by name, by class name (`kind`), or by the moment's command, and return its shards.
 
         Without any of these, the archive must have exactly one state machine. The list has one element for a name
@@ -171,7 +171,7 @@ class History:
         known = " to ".join(dict.fromkeys((shards[0].name, shards[-1].name)))
         raise NotArchived(f"the archive has no shard {name!r}; it has {known}")
 
-    def _serving(self, shards: list["MachineHistory"], moment: Moment) -> list["MachineHistory"]:
+    def _serving(self, shards: list[MachineHistory], moment: Moment) -> list[MachineHistory]:
         """Return the groups that had the keys of these shards at a moment."""
         is_replaced = cache(partial(self._is_replaced, moment=moment))
         serving = {
@@ -181,7 +181,7 @@ class History:
         }
         return sorted(serving, key=attrgetter("shard"))
 
-    def _is_replaced(self, parent: "MachineHistory", moment: Moment) -> bool:
+    def _is_replaced(self, parent: MachineHistory, moment: Moment) -> bool:
         """Return whether a parent had been sealed for its children by a moment."""
         seal = parent.sealed_at
         heirs = [machine for machine in self.machines.values() if parent in machine.ancestors]
@@ -220,8 +220,8 @@ class History:
         return self._commands[command]
 
     def _choose_among(
-        self, machines: list["MachineHistory"], moment: Moment, name: str, kind: str
-    ) -> "MachineHistory":
+        self, machines: list[MachineHistory], moment: Moment, name: str, kind: str
+    ) -> MachineHistory:
         # Prefer the state machines of the requested class that still existed at the moment.
         if not name:
             if not (machines := [machine for machine in machines if machine.catalog.snapshots]):
@@ -256,7 +256,7 @@ class History:
         return self._times[moment]
 
 
-def _choose_attached(attached: Sequence["MachineHistory"], name: str, kind: str) -> "MachineHistory":
+def _choose_attached(attached: Sequence[MachineHistory], name: str, kind: str) -> MachineHistory:
     if (group := next((each for each in attached if each.has_name(name.strip().lower())), None)) is None:
         known = " to ".join(dict.fromkeys((attached[0].name, attached[-1].name)))
         raise NotArchived(f"the archive has no group {name!r}; it has {known}")
@@ -265,7 +265,7 @@ def _choose_attached(attached: Sequence["MachineHistory"], name: str, kind: str)
     return group
 
 
-def name_one_shard(shards: Sequence["MachineHistory"], reason: str) -> str:
+def name_one_shard(shards: Sequence[MachineHistory], reason: str) -> str:
     """Return the error message for a request that needs a single shard."""
     return (
         f"{shards[0].machine_name} has {len(shards):,} shards, and {reason}: "
@@ -273,7 +273,7 @@ def name_one_shard(shards: Sequence["MachineHistory"], reason: str) -> str:
     )
 
 
-def with_ancestors(shards: Sequence["MachineHistory"]) -> list["MachineHistory"]:
+def with_ancestors(shards: Sequence[MachineHistory]) -> list[MachineHistory]:
     """Return shards after the groups that had their keys before splits, as far as the archive has those."""
     ancestors = {parent for shard in shards for parent in shard.ancestors if parent.catalog.snapshots}
     return sorted({*ancestors, *shards}, key=attrgetter("group"))
@@ -315,7 +315,7 @@ class MachineHistory:
         return self.place.machine_name
 
     @property
-    def attached(self) -> list["MachineHistory"]:
+    def attached(self) -> list[MachineHistory]:
         """The groups that were ever attached to this state machine."""
         return [self.archive.machines[id] for id in self.archive.topology.attached_to(self.group).values()]
 
@@ -330,7 +330,7 @@ class MachineHistory:
         return None if self.place.seal is None else Position(self.sealed_at + 1)
 
     @cached_property
-    def ancestors(self) -> list["MachineHistory"]:
+    def ancestors(self) -> list[MachineHistory]:
         """The archived groups that had this group's keys before splits, nearest first."""
         machines = self.archive.machines
         return [machines[group] for group in self.archive.topology.ancestors(self.group) if group in machines]

@@ -8,7 +8,7 @@ from datetime import datetime
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import Generic, NamedTuple, ParamSpec, Self, TypeVar, cast
+from typing import NamedTuple, ParamSpec, Self, TypeVar, cast
 
 from raftlog.archive.errors import ArchiveDamaged, ArchiveError, ReplayFailed
 from raftlog.archive.files.format import Batch, SnapshotFile, SnapshotInfo
@@ -43,7 +43,6 @@ from raftlog.upgrade.log_replay import (
     OldCodes,
 )
 
-M = TypeVar("M", bound=StateMachine)
 P = ParamSpec("P")
 R = TypeVar("R")
 
@@ -66,7 +65,7 @@ class ReplayedEntry(NamedTuple):
     emitted: Sequence[Emitted] = ()
 
 
-class Past(Generic[M]):
+class Past[M: StateMachine]:
     """A private copy of a state machine at a past moment: a context manager that can only move forward in time.
 
     The replay is verified against the digests that the nodes recorded, unless it is meant to differ. Commands from

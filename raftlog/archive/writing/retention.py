@@ -93,7 +93,7 @@ class Removal(msgspec.Struct, frozen=True, kw_only=True):
     emptied: tuple[str, ...] = ()
     """The state machines of which no moment is left."""
 
-    def __add__(self, other: "Removal") -> "Removal":
+    def __add__(self, other: Removal) -> Removal:
         return Removal(
             files=self.files + other.files,
             size=self.size + other.size,

@@ -86,7 +86,7 @@ def recording(
                 outer = outer.f_back
             caller = place if outer is None else current_lines[outer]
             lines.append(
-                RecordedLine(place, current_lines.get(frame, caller), *_hashes(frame.f_locals, state))
+                RecordedLine(place, current_lines.get(frame, caller), *_hashes(dict(frame.f_locals), state))
             )
             current_lines[frame] = place
         elif event == "return":

@@ -11,12 +11,10 @@ import time
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
 from tempfile import TemporaryDirectory
-from typing import Final, TypeVar
+from typing import Final
 
 from raftlog.core.entry import Entry
 from raftlog.machine.code.fingerprint import thread_locals
-
-T = TypeVar("T")
 
 _NO_FILES: Final = "every node has its own files and paths: pass their contents in a command"
 VARIATIONS: Final = {
@@ -49,7 +47,7 @@ def other_zone(log: Sequence[Entry]) -> str:
     return f"XYZ{'-' if minutes_east > 0 else '+'}{hours}:{minutes:02}"
 
 
-def run_in(variations: Sequence[str], zone: str, machine: type, work: Callable[[], T]) -> T:
+def run_in[T](variations: Sequence[str], zone: str, machine: type, work: Callable[[], T]) -> T:
     """Apply the named variations and call `work`. Use only in a fork, because the changes are not undone."""
     if "zone" in variations:
         os.environ["TZ"] = zone
@@ -66,7 +64,7 @@ def run_in(variations: Sequence[str], zone: str, machine: type, work: Callable[[
         return _in_thread(machine, work) if "thread" in variations else work()
 
 
-def _in_thread(machine: type, work: Callable[[], T]) -> T:
+def _in_thread[T](machine: type, work: Callable[[], T]) -> T:
     """Call `work` in a new thread that inherits context variables and `threading.local` values, as on a node."""
     local_values = [(local, dict(vars(local))) for local in thread_locals(machine)]
     context = copy_context()

@@ -22,14 +22,12 @@ from contextlib import contextmanager
 from itertools import islice
 from traceback import walk_stack
 from types import CodeType, FrameType, ModuleType
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
-from raftlog.checks.detectors.tracing import is_user_code, restore_profiler
+from raftlog.checks.detectors.tracing import is_user_code
 from raftlog.machine.sandbox.calls import OutsideEffect
 from raftlog.machine.sandbox.effects import HOST_NAMES
 from raftlog.machine.sandbox.scope import find_caller, package_of
-
-T = TypeVar("T")
 
 _HOST_ADVICE: Final = "every node has its own value: pass it as an argument, or let a command store it"
 _LOCALE_ADVICE: Final = (
@@ -68,7 +66,7 @@ class HostRead(NamedTuple):
     caller: FrameType
 
 
-def run_watched(work: Callable[[], T]) -> T:
+def run_watched[T](work: Callable[[], T]) -> T:
     """Call `work` within the sandbox, and look for reads of the host. That makes the work several times slower.
 
     Raises:
@@ -127,7 +125,7 @@ def watching_host_reads(on_read: Callable[[HostRead], None]) -> Iterator[None]:
         yield
     finally:
         sys.setprofile(None)
-        restore_profiler(previous_hook)
+        sys.setprofile(previous_hook)
         sys.argv = arguments
 
 
@@ -234,8 +232,7 @@ def _describe(read: HostRead) -> str:
             "collections",
             "raftlog",
         ):
-            # Python 3.13 has Path in pathlib._local.
-            name = f"{frame.f_globals['__name__'].partition('._')[0]}.{frame.f_code.co_qualname}()"
+            name = f"{frame.f_globals['__name__']}.{frame.f_code.co_qualname}()"
         frame = frame.f_back
     code = frame.f_code
     place = f"{code.co_qualname} ({os.path.basename(code.co_filename)}, line {frame.f_lineno})"

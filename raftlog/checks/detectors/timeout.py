@@ -85,7 +85,7 @@ def warn_stopped_early(reasons: Iterable[str], stacklevel: int = 3) -> None:
         )
 
 
-def run_limited(work: Callable[[], T], seconds: float = TIMEOUT_SECONDS) -> T:
+def run_limited[T](work: Callable[[], T], seconds: float = TIMEOUT_SECONDS) -> T:
     """Call `work` with a limit on processor time. The limit applies only in the main thread.
 
     Raises:

@@ -136,10 +136,3 @@ def is_user_code(frame: FrameType) -> bool:
         and not package.startswith("namedtuple_")  # the generated `__new__`, also of raftlog's own tuples
         and "site-packages" not in frame.f_code.co_filename
     )
-
-
-def restore_profiler(profiler: Any) -> None:
-    """Reinstall what `sys.getprofile` returned. Under `cProfile` on Python 3.11, that is an object and no function."""
-    sys.setprofile(profiler if callable(profiler) else None)
-    if not callable(profiler) and hasattr(profiler, "enable"):
-        profiler.enable()

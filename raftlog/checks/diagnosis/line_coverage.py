@@ -10,7 +10,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from types import CodeType, FrameType
 from typing import Any
 
-from raftlog.checks.detectors.tracing import is_user_code, restore_profiler, traced
+from raftlog.checks.detectors.tracing import is_user_code, traced
 from raftlog.checks.replay import applier_for, apply_with_hook, outcome_of, stepped_factory
 from raftlog.core.entry import Entry
 from raftlog.machine.result import Result
@@ -93,7 +93,7 @@ def called_names(run: Callable[[], object]) -> set[str]:
     try:
         run()
     finally:
-        restore_profiler(previous_hook)
+        sys.setprofile(previous_hook)
     return {name for code in code_objects.values() for name in (code.co_name, *code.co_names)}
 
 

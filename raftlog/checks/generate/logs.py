@@ -102,7 +102,7 @@ class Coverage(msgspec.Struct):
     stopped_early: list[str] = []
     """A description of each time limit that was reached."""
 
-    def add(self, other: "Coverage") -> None:
+    def add(self, other: Coverage) -> None:
         """Merge the coverage of another log into this object."""
         self.answered = dict(Counter(self.answered) + Counter(other.answered))
         self.raised = dict(Counter(self.raised) + Counter(other.raised))
@@ -345,7 +345,7 @@ class _LogBuilder:
             raise error
         return result
 
-    def _may_drop(self, commands: Sequence[bytes], error: Exception, checkpoint: "_Checkpoint") -> bool:
+    def _may_drop(self, commands: Sequence[bytes], error: Exception, checkpoint: _Checkpoint) -> bool:
         """Return whether the last command's exception may be due to unrealistic arguments rather than a bug."""
         body = commands[-1]
         _, *arguments = split_call(body)
@@ -366,7 +366,7 @@ class _LogBuilder:
             return checkpoint.state_after(commands[:-1]) == checkpoint.state_after(commands)
         return not (is_empty_error(error) and self._fails_always(commands, error, checkpoint))
 
-    def _fails_by_quote(self, commands: Sequence[bytes], error: Exception, checkpoint: "_Checkpoint") -> bool:
+    def _fails_by_quote(self, commands: Sequence[bytes], error: Exception, checkpoint: _Checkpoint) -> bool:
         """Return whether a name such as O'Neil breaks the last command's SQL, while ONeil does not."""
         if not is_sql_syntax_error(error) or (plain := without_quotes(commands[-1])) == commands[-1]:
             return False
@@ -374,7 +374,7 @@ class _LogBuilder:
         checkpoint.state_after([*commands[:-1], plain])
         return len(commands) - 1 not in self._errors
 
-    def _fails_always(self, commands: Sequence[bytes], error: Exception, checkpoint: "_Checkpoint") -> bool:
+    def _fails_always(self, commands: Sequence[bytes], error: Exception, checkpoint: _Checkpoint) -> bool:
         """Return whether the last command fails at the same line with other arguments."""
         method = self._machine.method_in(commands[-1])
         assert method is not None, "a generated call must name a method of the class"

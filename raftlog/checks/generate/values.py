@@ -431,7 +431,7 @@ def _constants(machine: type[Machine]) -> Iterator[object]:
     for cls in machine.__mro__:
         if cls.__module__.partition(".")[0] in _LIBRARY_PACKAGES:
             continue
-        # From Python 3.14 on, a class has a function whose constants are the names of its annotations.
+        # A class has a function whose constants are the names of its annotations.
         members = [member for name, member in vars(cls).items() if not name.startswith("__annotate")]
         functions = [as_written(getattr(member, "function", member)) for member in members]
         for function in functions:

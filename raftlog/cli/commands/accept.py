@@ -110,7 +110,7 @@ async def _accept(
             continue
         try:
             accepted = await operator.accept_replay(address, machine or "")
-        except (Absent, Forbidden):
+        except Absent, Forbidden:
             raise
         except (Unreachable, Refused) as error:
             missing.append(f"{status.name} may not have accepted: {error}")

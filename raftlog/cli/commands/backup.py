@@ -277,7 +277,7 @@ async def _refresh_members(members: Members) -> bool:
     """Refresh the member list, and return whether the cluster responded."""
     try:
         await members.view()
-    except (Unreachable, Refused, Unled):
+    except Unreachable, Refused, Unled:
         return False
     return True
 

@@ -102,7 +102,8 @@ def remove(invocation: Invocation, name: str) -> None:
         raise CommandFailed(
             f"a leader still has the handler {name}: first run a class without it on every node"
         )
-    invocation.report({"dropped": sum(dropped)}, f"removed {name}; events dropped: {sum(dropped):,}")
+    total = sum(filter(None, dropped))
+    invocation.report({"dropped": total}, f"removed {name}; events dropped: {total:,}")
     _require_all_groups(unreported)
 
 

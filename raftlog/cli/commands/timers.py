@@ -1,7 +1,7 @@
 """`raftlog timers`: lists pending timers, and resumes the timers of a restored cluster."""
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import click
 from rich.table import Table
@@ -18,8 +18,6 @@ from raftlog.machine.call_errors import BadCommand, CallError, CallForbidden
 from raftlog.machine.state_machine import TIMERS
 from raftlog.transport.client.consistency import Level
 from raftlog.util.text import printable
-
-T = TypeVar("T")
 
 _LAST_DATE: Final[Micros] = 253_402_300_799_000_000
 """The end of the year 9999."""
@@ -68,7 +66,7 @@ def resume(invocation: Invocation) -> None:
     invocation.report({"pending": count}, f"timers run; {_pending(count)}", failed=failed)
 
 
-def _call_each(
+def _call_each[T](
     invocation: Invocation, call: Callable[[BlockingCalls], T]
 ) -> tuple[dict[str, T], CommandFailed | None]:
     """Run `call` on the timer table of each selected group.

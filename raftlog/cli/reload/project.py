@@ -13,7 +13,6 @@ from pathlib import Path
 from raftlog.client.cluster_file import FILE
 from raftlog.machine.code.sources import Source
 from raftlog.util.file_watcher import FileState, WatchedFiles, file_state
-from raftlog.util.syntax_trees import parse_source
 
 _MAX_FOLDERS = 2_000
 """Limits the search in a working directory such as the home directory. The class's own folders are always watched."""
@@ -108,7 +107,7 @@ class _Modules:
 def _read_module(file: Path) -> str | None:
     try:
         return decode_source(file.read_bytes()).rstrip("\n")
-    except (OSError, SyntaxError, ValueError, LookupError):
+    except OSError, SyntaxError, ValueError, LookupError:
         return None
 
 
@@ -136,7 +135,7 @@ def package_folders(roots: Sequence[str]) -> list[Path]:
     return list(dict.fromkeys(islice(walk(), _MAX_FOLDERS)))
 
 
-def _may_be_package(path: "os.PathLike[str]") -> bool:
+def _may_be_package(path: os.PathLike[str]) -> bool:
     name = os.path.basename(path)
     if not name.isidentifier() or name in _SKIPPED_NAMES or not os.path.isdir(path) or os.path.islink(path):
         return False
@@ -156,7 +155,7 @@ def find_classes(roots: Sequence[str], names: Sequence[str], changed_after: floa
                     continue
                 module = ".".join(file.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
                 classes = (
-                    each for each in parse_source(file.read_bytes()).body if isinstance(each, ast.ClassDef)
+                    each for each in ast.parse(file.read_bytes()).body if isinstance(each, ast.ClassDef)
                 )
                 found[file] = [f"{module}:{each.name}" for each in classes if set(names) & _names_of(each)]
     return [spec for specs in found.values() for spec in specs]

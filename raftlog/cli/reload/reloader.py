@@ -1,5 +1,6 @@
 """`Reloader`: deploys the user's files to a local cluster when they are saved, and goes back if that fails."""
 
+import ast
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -19,7 +20,6 @@ from raftlog.machine.applying.faults import MIGRATION_MANUAL
 from raftlog.machine.code.sources import BUNDLED
 from raftlog.machine.directory import ServedMachine
 from raftlog.machine.naming import MachineFlag, default_name
-from raftlog.util.syntax_trees import parse_source
 from raftlog.util.tracebacks import traceback_lines
 from raftlog.util.waiting import WaitReporter
 
@@ -103,7 +103,7 @@ class Reloader:
         changed = [source for source in new.sources if source not in old.sources]
         try:  # a module that a command imports would otherwise fail only in that command
             for source in changed:
-                parse_source(source.text, source.file)
+                ast.parse(source.text, source.file)
         except (SyntaxError, ValueError) as error:
             self._report_failure(traceback_lines(error.with_traceback(None)), "save the correction")
             return

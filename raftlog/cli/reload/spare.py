@@ -51,7 +51,7 @@ class LoadedCode(msgspec.Struct, frozen=True):
     schemas: Sequence[Schema] = ()
     sources: Sequence[Source] = ()
 
-    def needs_comparison(self, old: "LoadedCode") -> bool:
+    def needs_comparison(self, old: LoadedCode) -> bool:
         """Return whether nodes must compare the classes with the `old` ones, which takes two processes per node.
 
         New results are the point of an edit, and a standby finds every loss, except a key that moves.

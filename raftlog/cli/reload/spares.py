@@ -41,7 +41,7 @@ class _Spare:
 
         return await asyncio.wrap_future(self._thread.submit(read))
 
-    def serve(self, request: Serve, listeners: Sequence[socket.socket]) -> "subprocess.Popen[bytes]":
+    def serve(self, request: Serve, listeners: Sequence[socket.socket]) -> subprocess.Popen[bytes]:
         """Turn the process into a node, and return it."""
         with suppress(OSError):
             socket.send_fds(self._channel, [b"."], [listener.fileno() for listener in listeners])
@@ -106,7 +106,7 @@ class Spares:
         self._discard_loaded()
         self.code = code
 
-    def launch(self, arguments: Sequence[str], log: Path) -> "subprocess.Popen[bytes]":
+    def launch(self, arguments: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
         """Turn a spare into a node. This is a `raftlog.admin.node_process.Launch`."""
         spare = self._loaded.pop(0) if self._loaded else self._load(self._take_idle())
         if self._idle:  # for the next node. The others stay usable for the old code, should this node fail

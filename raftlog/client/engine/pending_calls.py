@@ -59,7 +59,7 @@ class PendingCall(msgspec.Struct, eq=False, weakref=False):
     method: Call | None = None
     """The method that `body` calls, or None for a raw or internal call."""
     answer: asyncio.Future[Result] | None = None
-    bulk: "CallBatch | None" = None
+    bulk: CallBatch | None = None
     position: int = 0
     """The call's index in its `CallBatch`."""
     on_result: Callable[[Result], None] | None = None

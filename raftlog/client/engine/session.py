@@ -82,7 +82,7 @@ class SessionKeeper:
         self.abandoned = 0
         """The id of the last session that has ended with its family."""
 
-    def join(self, family: "SessionFamily") -> None:
+    def join(self, family: SessionFamily) -> None:
         """Become a member of a family. Members renew even a busy session, because only renewals extend a lease."""
         if self.family is None:
             self.family, self.renewal.renews_if_used = family, True
@@ -141,7 +141,7 @@ class SessionKeeper:
         session = self.current
         return session is not None and call.client_id == session.id and 0 < session.forked_at < call.sequence
 
-    def fork_into(self, children: Sequence["SessionKeeper"]) -> None:
+    def fork_into(self, children: Sequence[SessionKeeper]) -> None:
         """Continue the session in the children of a split, whose session tables are copies of this group's."""
         if (session := self.current or self._closed) is None:
             return
@@ -215,7 +215,7 @@ class SessionKeeper:
             on_result = partial(self._on_renewed, session, self._time())
             self._last_renewal = self._queue(encode_call(Sessions.renew, session.id), on_result)
 
-    def _on_renewed(self, session: "ClientSession", sent_at: float, result: Result) -> None:
+    def _on_renewed(self, session: ClientSession, sent_at: float, result: Result) -> None:
         if session is not self.current:
             return
         self.renewal.on_answer()
@@ -232,7 +232,7 @@ class SessionKeeper:
                 inquiry = self._queue(PROBE, partial(self._on_inquired, session))
                 inquiry.client_id, inquiry.sequence = session.id, INQUIRY
 
-    def _on_inquired(self, session: "ClientSession", result: Result) -> None:
+    def _on_inquired(self, session: ClientSession, result: Result) -> None:
         assert self.family is not None, "only a member of a family inquires"
         if result == LOST:
             session.is_lost = True
@@ -240,7 +240,7 @@ class SessionKeeper:
             self.current = None
         self.family.on_change()
 
-    def _extend_lease(self, session: "ClientSession", sent_at: float) -> None:
+    def _extend_lease(self, session: ClientSession, sent_at: float) -> None:
         session.leased_until = sent_at + _LEASE_SHARE * self._ttl
         session.overdue_at, session.misses = self._time() + _LEASE_SHARE * self._ttl, 0
         if self.family is not None:
@@ -385,7 +385,7 @@ class ClientSession:
         self.is_lost = False
         """Whether the session is known to have ended with something bound to it."""
 
-    def fork(self, children: int) -> list["ClientSession"]:
+    def fork(self, children: int) -> list[ClientSession]:
         """Return a session for each child of a split, with the same id, and numbers that no command has used."""
         self.forked_at = next(self._numbers)
         forks = [ClientSession(self.id) for _ in range(children)]

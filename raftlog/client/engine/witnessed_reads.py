@@ -222,7 +222,7 @@ class WitnessedReads:
             self._ordinary_times.clear()
             self._dropped = [witness.stream.address for witness in choice.witnesses]
 
-    def begin_blocking_round(self) -> "BlockingRound | None":
+    def begin_blocking_round(self) -> BlockingRound | None:
         """Probe the witnesses from a caller's thread. Return None if the read must be an ordinary read."""
         if (choice := self.usable_choice(now := self.loop.time())) is None:
             return None
@@ -253,7 +253,7 @@ class WitnessedReads:
             self._timed_read = reads[0], self.loop.time()
         return b""
 
-    def ask_leader(self, round_: "ProbeRound") -> None:
+    def ask_leader(self, round_: ProbeRound) -> None:
         self.unconfirmed.append(round_)
         self._connection.wake()
 
@@ -278,7 +278,7 @@ class WitnessedReads:
         self._timed_read, self.unconfirmed, self._asked = None, [], {}
         self.record_offer(b"")
 
-    def begin_round(self) -> "ProbeRound | None":
+    def begin_round(self) -> ProbeRound | None:
         """Probe the witnesses for the frame that is being built. Return None if its reads must be ordinary reads."""
         if (choice := self.usable_choice(now := self.loop.time())) is None:
             return None

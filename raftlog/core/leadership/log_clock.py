@@ -39,7 +39,7 @@ class LogClock(msgspec.Struct, frozen=True):
     """The log time at `began`; at an election, the log time of the last entry."""
 
     @staticmethod
-    def at_election(state: State) -> "LogClock":
+    def at_election(state: State) -> LogClock:
         """Return a new leader's clock. It follows a quorum's time, or the leader's own if too few clocks are known."""
         earliest = state.clocks.earliest(state.membership.quorum, state.wall_offset)
         return LogClock(state.wall_offset if earliest is None else earliest, state.now, state.log_time)
@@ -49,7 +49,7 @@ class LogClock(msgspec.Struct, frozen=True):
         elapsed = now - self.began
         return max(self.ahead + now, self.log_time + elapsed - elapsed // SLEW)
 
-    def following(self, offset: Micros, now: Micros) -> "LogClock":
+    def following(self, offset: Micros, now: Micros) -> LogClock:
         """Return a clock that continues without a jump, and runs slower while it is ahead of `now + offset`."""
         log_time = self.at(now)
         ahead = min(offset, log_time - now)

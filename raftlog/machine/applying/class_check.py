@@ -28,7 +28,6 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.stored_values.initial_values import find_varying_attribute
 from raftlog.machine.typed_machine import Machine, state_annotations
 from raftlog.util.annotations import annotations_of
-from raftlog.util.syntax_trees import parse_source
 
 _SETUP_METHODS: Final = (
     "__init__", "__post_init__", "attach_leader_view", "attach_log_clock", "reach_feature_level", "reach_version",
@@ -282,7 +281,7 @@ def _methods_of(cls: type, text: str) -> list[ast.FunctionDef]:
     """Return the method definitions of a top-level class. Its name may also belong to its predecessor, further up."""
     with suppress(SyntaxError, ValueError, RecursionError):
         if getattr(sys.modules.get(cls.__module__), cls.__qualname__, None) is cls:
-            for statement in reversed(parse_source(text).body):
+            for statement in reversed(ast.parse(text).body):
                 if isinstance(statement, ast.ClassDef) and statement.name == cls.__qualname__:
                     return [member for member in statement.body if isinstance(member, ast.FunctionDef)]
     return []

@@ -13,8 +13,6 @@ from inspect import getattr_static, isgeneratorfunction
 from types import FrameType
 from typing import Any, Final, TypeAlias
 
-from raftlog.util.syntax_trees import parse_source
-
 _Handler: TypeAlias = ast.ExceptHandler | ast.withitem
 _CATCHING_NAMES: Final = frozenset(("TypeError", "Exception", "BaseException"))
 _NEVER_CATCHING: Final = (nullcontext, closing, decimal.localcontext)
@@ -82,7 +80,7 @@ def _may_match(caught: object) -> bool:
 def _guarded_lines(source: str) -> Iterator[tuple[str, int, _Handler]]:
     """Yield the function and number of each line under a handler, with that handler."""
     with suppress(SyntaxError, ValueError):
-        functions = (node for node in ast.walk(parse_source(source)) if isinstance(node, ast.FunctionDef))
+        functions = (node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.FunctionDef))
         for name, node in ((function.name, node) for function in functions for node in ast.walk(function)):
             if isinstance(node, ast.Try | ast.TryStar | ast.With):
                 for line in range(node.body[0].lineno, (node.body[-1].end_lineno or 0) + 1):

@@ -27,7 +27,6 @@ from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import ComposedState, detect_composed, detect_tables, part_for
 from raftlog.machine.saving.stream_format import (
     WITH_FILES,
-    Chunk,
     FailedMigration,
     SnapshotHead,
     SnapshotRefused,
@@ -232,7 +231,7 @@ def _origin_after(previous: Origin, code: int, index: Index) -> Origin:
     return Origin(code, xxhash.xxh3_64_intdigest(_CHANGE.pack(previous.lineage, previous.code, code, index)))
 
 
-def _restore_machine(
+def _restore_machine[Chunk: (bytes, bytes | SharedFile)](
     machine: StateMachine,
     version: int,
     parts: Iterator[Chunk],
@@ -246,7 +245,7 @@ def _restore_machine(
     try:
         with access_to(machine).releasing_on_error():
             restore(parts, version)
-    except (SnapshotRefused, MemoryError, OSError):
+    except SnapshotRefused, MemoryError, OSError:
         raise
     except Exception as error:
         raise SnapshotRefused(

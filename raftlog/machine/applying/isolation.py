@@ -14,7 +14,7 @@ from contextvars import Context, copy_context
 from copy import deepcopy
 from decimal import getcontext, setcontext
 from functools import partial
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
@@ -34,10 +34,6 @@ _CHANGES_SETTINGS = re.compile(r"\b(getcontext|setcontext|ContextVar|seterr|thre
 """Matches source code that could change interpreter settings for later calls."""
 
 
-_C_FRAMES_ON_A_NODE = 3 if sys.version_info < (3, 12) else 0
-"""The number of C frames below a command on a node. Earlier releases did not count them, and replicas must agree."""
-
-
 class DecimalSettings(msgspec.Struct, frozen=True):
     """The settings of a decimal context, in a form that can be sent to another process."""
 
@@ -50,7 +46,7 @@ class DecimalSettings(msgspec.Struct, frozen=True):
     traps: list[str]
 
     @staticmethod
-    def current() -> "DecimalSettings":
+    def current() -> DecimalSettings:
         """Return the settings of the current thread's decimal context."""
         context = getcontext()
         traps = [signal.__name__ for signal, trapped in context.traps.items() if trapped]
@@ -59,14 +55,15 @@ class DecimalSettings(msgspec.Struct, frozen=True):
         )
 
     @staticmethod
-    def of(module: str) -> "DecimalSettings":
+    def of(module: str) -> DecimalSettings:
         """Return the settings that `importing_apart` recorded for a module, or else those of the current thread."""
         return _after_import.get(module) or DecimalSettings.current()
 
     def context(self) -> decimal.Context:
         """Return a new decimal context with these settings."""
         traps = [getattr(decimal, name) for name in self.traps]
-        return decimal.Context(**msgspec.structs.asdict(self) | {"traps": traps})
+        settings: dict[str, Any] = msgspec.structs.asdict(self) | {"traps": traps}
+        return decimal.Context(**settings)
 
 
 _after_import: dict[str, DecimalSettings] = {}
@@ -161,13 +158,13 @@ class Isolation:
             yield piece
 
     def _run(
-        self, context: Context, depth: "_StackDepth", work: Callable[..., R], args: tuple[object, ...]
+        self, context: Context, depth: _StackDepth, work: Callable[..., R], args: tuple[object, ...]
     ) -> R:
         run = self.run_alone if self.isolates_calls else context.run
         result: R = run(self._with_recursion_headroom, depth, work, *args)
         return result
 
-    def _with_recursion_headroom(self, depth: "_StackDepth", work: Callable[..., R], *args: object) -> R:
+    def _with_recursion_headroom(self, depth: _StackDepth, work: Callable[..., R], *args: object) -> R:
         """Run work with the recursion limit raised by the current stack depth."""
         if not depth.is_current():
             depth.measure()
@@ -276,7 +273,7 @@ class _StackDepth:
         self._frames = sys.maxsize >> 33
         self._thread = 0
         self.levels = 0
-        """The depth as the recursion limit counts it. Before Python 3.12, that includes C frames."""
+        """The depth as the recursion limit counts it."""
 
     def is_current(self) -> bool:
         """Return whether the caller has the same thread and stack depth as at the last measurement."""
@@ -297,4 +294,4 @@ class _StackDepth:
         try:
             sys.setrecursionlimit(1)
         except RecursionError as error:  # "... at the recursion depth 17: the limit is too low"
-            self.levels = int(re.findall(r"\d+", str(error))[-1]) - _C_FRAMES_ON_A_NODE
+            self.levels = int(re.findall(r"\d+", str(error))[-1])

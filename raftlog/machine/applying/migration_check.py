@@ -118,7 +118,7 @@ def _names_in_migrate(cls: type[StateMachine]) -> tuple[set[str], set[object]]:
                 named.update(part.co_names, part.co_consts)
                 steps = (step for step in dis.get_instructions(part) if step.opname not in _NO_OPS)
                 for load, step in pairwise(steps):
-                    # From Python 3.13 on, one instruction may load two variables.
+                    # One instruction may load two variables.
                     variable = (
                         load.argval[-1] if isinstance(load.argval, tuple) and load.argval else load.argval
                     )

@@ -49,7 +49,7 @@ _LIBRARIES: Final = ("raftlog.", "pydantic.", "copy.")
 
 
 class _Running(threading.local):
-    updates: "PartialUpdates | None" = None
+    updates: PartialUpdates | None = None
     mistyped = MistypedFields()
     level: Callable[[], int] = staticmethod(lambda: LEVEL)
     """Returns the feature level, which may rise in the same entry as a migration runs."""
@@ -184,7 +184,7 @@ def partial_updates_of(machine: type) -> PartialUpdates | None:
     return PartialUpdates(machine) or None
 
 
-def run_with_final_check(machine: StateMachine, call: Callable[..., R], *args: object) -> R:
+def run_with_final_check[R](machine: StateMachine, call: Callable[..., R], *args: object) -> R:
     """Run a command and check what it leaves at once, for a wrapper that observes the command within an `Applier`."""
     if _running.updates is None or _running.mistyped.running is None:
         return call(*args)
@@ -200,7 +200,7 @@ def _user_frames() -> Iterator[FrameType]:
         frame = frame.f_back
 
 
-def _checked_copy(value: R, names: Iterable[str], original: object = None) -> R:
+def _checked_copy[R](value: R, names: Iterable[str], original: object = None) -> R:
     """Convert the changed fields of a new object, which is a copy unless `original` is None."""
     updates = _running.updates
     if updates is None or (fields := updates.copied.get(type(value))) is None:
@@ -355,7 +355,7 @@ def _wrap_replace_functions(modules: Iterable[ModuleType]) -> None:
                 setattr(module, name, _wrappers[id(value)])
 
 
-def _checking(replace: Callable[..., R]) -> Callable[..., R]:
+def _checking[R](replace: Callable[..., R]) -> Callable[..., R]:
     @wraps(replace)
     def checked(*args: Any, **changes: Any) -> R:
         value, updates = replace(*args, **changes), _running.updates

@@ -57,7 +57,7 @@ def digest_of_state(machine: StateMachine, seed: int) -> int:
                 digest.update(piece)
     except MemoryError:
         raise
-    except (Exception, SystemExit):  # noqa: BLE001 - a state that has no encoding has none on any replica
+    except Exception, SystemExit:  # noqa: BLE001 - a state that has no encoding has none on any replica
         return xxhash.xxh3_64_intdigest(b"", seed)
     return digest.intdigest()
 
@@ -138,7 +138,7 @@ def _without_defaults(value: defaultdict[Any, Any]) -> bytes:
         return b""
     try:
         return b"".join(sorted(map(msgspec.msgpack.encode, filter(itemgetter(1), value.items()))))
-    except (TypeError, OverflowError):
+    except TypeError, OverflowError:
         return b""
 
 

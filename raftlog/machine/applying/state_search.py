@@ -22,7 +22,7 @@ class StateSearch:
         self._wanted = wanted
         self._search(machine)
 
-    def again(self, value: object) -> "StateSearch":
+    def again(self, value: object) -> StateSearch:
         """Return a search for the same objects in a value that is not part of the state yet."""
         (search := copy.copy(self))._search(value)
         return search

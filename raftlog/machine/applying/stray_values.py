@@ -78,7 +78,7 @@ class _Sample(msgspec.Struct):
     """A value as it was at the first mistyped update."""
 
     value: Any
-    parts: "dict[Any, _Sample]" = {}
+    parts: dict[Any, _Sample] = {}
     """The sampled parts: fields by name, the values of a dict by key, and other items by id."""
     length: int = 0
     content: Any = None

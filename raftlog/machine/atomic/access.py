@@ -192,7 +192,7 @@ class _KeyWatcher:
         self.is_complete = False
         self.changes = 0
 
-    def scan(self) -> Generator[list[bytes], None, None]:
+    def scan(self) -> Generator[list[bytes]]:
         view = self._store.tables[self._name].rows.view()
         return (list(filter(self._is_misplaced, keys)) for keys, _ in view.batches())
 
@@ -209,7 +209,7 @@ class _KeyWatcher:
     def _is_misplaced(self, key: bytes) -> bool:
         try:
             return shard_of_key(self._codec.unpack_first(key), self._shards) != self._shard
-        except (TypeError, ValueError):  # no call can have such a key
+        except TypeError, ValueError:  # no call can have such a key
             return False
 
 

@@ -65,11 +65,11 @@ class _Column(NamedTuple):
     values: list[Any]
     copies: list[Any]
 
-    def select(self, flags: Iterable[object]) -> "_Column":
+    def select(self, flags: Iterable[object]) -> _Column:
         flags = list(flags)
         return self if all(flags) else _Column(*(list(compress(each, flags)) for each in self))
 
-    def apply(self, function: Callable[..., Any], *args: object) -> "_Column":
+    def apply(self, function: Callable[..., Any], *args: object) -> _Column:
         rest = list(map(repeat, args))
         return _Column(
             self.rows, list(map(function, self.values, *rest)), list(map(function, self.copies, *rest))
@@ -235,7 +235,7 @@ def _opaque_state(value: object) -> object:
         return repr(value).partition(" at ")[0]
     try:
         return value.__reduce_ex__(4)
-    except (MemoryError, RecursionError):
+    except MemoryError, RecursionError:
         raise
     except Exception:  # noqa: BLE001 - the method may be the user's
         return object()

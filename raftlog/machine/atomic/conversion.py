@@ -89,7 +89,7 @@ def _key_encoder(hint: Any) -> Callable[[bytes], bytes]:
         key = unpack_untyped(packed)
         try:
             return _encode(key)
-        except (OverflowError, ValueError):  # MessagePack has no wide integers, and no lone surrogates
+        except OverflowError, ValueError:  # MessagePack has no wide integers, and no lone surrogates
             return _encode(ascii(key))
 
     if hint is None:
@@ -98,7 +98,7 @@ def _key_encoder(hint: Any) -> Callable[[bytes], bytes]:
     try:
         node = next(dicts).key_type
         keys, encode = key_codec(node), codec_of(node, STATE).encode
-    except (UnsupportedType, StopIteration):
+    except UnsupportedType, StopIteration:
         return lambda packed: _encode(unpack_untyped(packed))
 
     def typed(packed: bytes) -> bytes:

@@ -41,7 +41,7 @@ class Run(NamedTuple):
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Slots).decode
-_decoded: "weakref.WeakValueDictionary[bytes, Slots]" = weakref.WeakValueDictionary()
+_decoded: weakref.WeakValueDictionary[bytes, Slots] = weakref.WeakValueDictionary()
 """The decoded index bases that are in use, by checksum, so that a crossing reuses the base from its rehearsal."""
 
 
@@ -54,7 +54,7 @@ class IndexBase:
     files: Sequence[RecordFile]
 
     @classmethod
-    def write(cls, starts: list[bytes], slots: bytearray, folder: Path | None) -> "IndexBase":
+    def write(cls, starts: list[bytes], slots: bytearray, folder: Path | None) -> IndexBase:
         """Store an index in new files. Raises OSError."""
         data, files = _encode(content := Slots(starts.copy(), bytes(slots))), []
         for offset in range(0, len(data), FILE_BYTES):
@@ -63,7 +63,7 @@ class IndexBase:
         return cls(content, xxh3_128_digest(data), files)
 
     @classmethod
-    def read(cls, checksum: bytes, files: Sequence[RecordFile]) -> "IndexBase":
+    def read(cls, checksum: bytes, files: Sequence[RecordFile]) -> IndexBase:
         """Load the files of a snapshot. Raises OSError, also if they are damaged."""
         if (content := _decoded.get(checksum)) is None:
             data = b"".join([file.read(0, file.size) for file in files])
@@ -72,7 +72,7 @@ class IndexBase:
             content = _decoded[checksum] = _decode(data)
         return cls(content, checksum, files)
 
-    def in_folder(self, folder: Path | None) -> "IndexBase":
+    def in_folder(self, folder: Path | None) -> IndexBase:
         """Return this base with files that last as long as `folder`. Raises OSError."""
         return IndexBase(self.content, self.checksum, [file.in_folder(folder) for file in self.files])
 

@@ -121,7 +121,7 @@ class Level10Transaction(Transaction):
             if slot.is_assigned and slot.value is not ABSENT and self.mode is not Mode.BULK:
                 return table.type.values.encode(slot.value)  # only the size matters
             return self._encoded(table, key, slot)
-        except (MemoryError, RecursionError, TableLimitExceeded):
+        except MemoryError, RecursionError, TableLimitExceeded:
             raise
         except Exception:  # noqa: BLE001 - decoding runs the hooks of the user's classes
             return b""

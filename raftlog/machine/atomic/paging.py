@@ -71,7 +71,7 @@ class TablePage(msgspec.Struct):
     """None unless the query has `as_json`. Release 0.5.0 ignores that field, and `stop` and `limit` too."""
 
     @classmethod
-    def decode_result(cls, body: bytes) -> "TablePage":
+    def decode_result(cls, body: bytes) -> TablePage:
         """Decode the result of `PageQuery.encode_call`. Raises ValueError."""
         return msgspec.msgpack.decode(msgspec.msgpack.decode(body, type=bytes), type=cls)
 
@@ -83,7 +83,7 @@ def answer_page_query(machine: Any, body: bytes) -> Result | None:
     """Answer a call of the built-in query, or return None for any other call. Raises LocalFailure."""
     try:
         asked = msgspec.msgpack.decode(_decode_call(body)[1], type=PageQuery)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     store: Store = machine._raftlog_store
     tables = {name: table for name, table in store.tables.items() if not name.startswith("_")}

@@ -67,7 +67,7 @@ class RecordFile:
         self._lock = threading.Lock()
 
     @classmethod
-    def begin(cls, folder: Path | None, data: bytes) -> "RecordFile":
+    def begin(cls, folder: Path | None, data: bytes) -> RecordFile:
         """Return a new file that starts with `data`, and that overflows if the disk is full."""
         try:
             (file := cls(folder)).append(data)
@@ -85,7 +85,7 @@ class RecordFile:
         return file
 
     @classmethod
-    def of(cls, shared: SharedFile) -> "RecordFile":
+    def of(cls, shared: SharedFile) -> RecordFile:
         """Return a sealed file that reads a snapshot's file in place."""
         file = cls(None)
         file.size, file._checksum, file._source, file._is_sealed = len(shared), shared.checksum, shared, True
@@ -157,7 +157,7 @@ class RecordFile:
         if self.path and self.size >= _MIN_SYNCED_BYTES:
             sync_path(Path(self.path))
 
-    def in_folder(self, folder: Path | None) -> "RecordFile":
+    def in_folder(self, folder: Path | None) -> RecordFile:
         """Seal the file, and return one with its content that lasts as long as `folder`: itself, a link or a copy."""
         content = self.seal()
         if self._source is None and self._folder == folder:

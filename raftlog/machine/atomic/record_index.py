@@ -52,9 +52,9 @@ class Index:
     """The bytes of each file that the slots refer to."""
     bases: list[IndexBase] = field(default_factory=list)
     """At most one base. Copies share the list, so that the table finds a base that was written for a view."""
-    readers: "weakref.WeakSet[object]" = field(default_factory=weakref.WeakSet)
+    readers: weakref.WeakSet[object] = field(default_factory=weakref.WeakSet)
 
-    def copy(self) -> "Index":
+    def copy(self) -> Index:
         return Index(self.starts.copy(), self.slots.copy(), self.files.copy(), self.live.copy(), self.bases)
 
     def find(self, key: bytes, owner: TableFiles, *, before: bool = False) -> bytes:
@@ -72,7 +72,7 @@ class Index:
             raise owner.fail("a record is missing or damaged")
         return body
 
-    def positions_not_in(self, earlier: "Index") -> Iterator[int]:
+    def positions_not_in(self, earlier: Index) -> Iterator[int]:
         """Yield the positions of the records that another index lacks, or has with another body."""
         ours, theirs, size = bytes(self.slots), bytes(earlier.slots), _SLOT.size
         at = other = 0

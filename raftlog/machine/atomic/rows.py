@@ -42,7 +42,7 @@ class Totals(NamedTuple):
     size: int = 0
     digest: int = 0
 
-    def with_batch(self, keys: list[bytes], values: list[bytes]) -> "Totals":
+    def with_batch(self, keys: list[bytes], values: list[bytes]) -> Totals:
         digest = self.digest + sum(map(xxh3_64_intdigest, values, map(xxh3_64_intdigest, keys)))
         return Totals(
             self.rows + len(keys), self.size + sum(map(len, keys)) + sum(map(len, values)), digest & _MASK
@@ -58,7 +58,7 @@ class Record(msgspec.Struct, array_like=True, gc=False):
     keys: list[bytes]
     values: list[bytes]
 
-    def copy(self) -> "Record":
+    def copy(self) -> Record:
         return Record(self.start, self.stop, self.size, self.keys.copy(), self.values.copy())
 
 
@@ -240,7 +240,7 @@ class Rows:
         for batch in batches:
             self._stored.write(list(zip(batch.starts, map(bytes, batch.records), strict=True)), syncs=True)
 
-    def adopt(self, view: "RowsView") -> None:
+    def adopt(self, view: RowsView) -> None:
         """Replace all rows with those of a view, without reading or copying its files."""
         self.version += 1
         self._stored.adopt(view.index)
@@ -253,14 +253,14 @@ class Rows:
         """Give up the files, which earlier views keep as long as they need them. Any later read fails."""
         self._stored.clear()
 
-    def view(self) -> "RowsView":
+    def view(self) -> RowsView:
         """Capture the rows. The next flush copies the index, unless the view has been dropped by then."""
         changed = [record.copy() for record in self._changed]
         view = RowsView(self._files, self._stored.index, self.totals, changed, self._removed.copy())
         view.index.readers.add(view)
         return view
 
-    def changes_since(self, earlier: "Rows") -> Iterator[tuple[bytes, bytes | None]]:
+    def changes_since(self, earlier: Rows) -> Iterator[tuple[bytes, bytes | None]]:
         """Yield each key whose row differs from `earlier`, with its value or None. Equal records are not read."""
         starts = self._stored.index.starts
         ranges = [(record.start, record.stop) for record in (*self._changed, *earlier._changed)] + [

@@ -142,7 +142,7 @@ class Store:
             if self.files.failure:  # the user's code may have caught the exception
                 raise LocalFailure(self.files.failure)
 
-    def detached_copy(self) -> "Store":
+    def detached_copy(self) -> Store:
         """Return a store with the last command's encoded attributes and only the tables' sizes. For any thread."""
         detached = Store(self._codecs, {})
         detached.has_attributes = self.has_attributes

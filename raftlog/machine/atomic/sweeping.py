@@ -371,7 +371,7 @@ def _try(encode: Callable[[Any], bytes], value: Any) -> bytes | None:
     """Return a row's bytes, which are empty for a removed row, or None for an invalid value."""
     try:
         return b"" if value is ABSENT else encode(value)
-    except (MemoryError, RecursionError):
+    except MemoryError, RecursionError:
         raise
     except Exception:  # noqa: BLE001 - a codec runs the hooks of the user's classes
         return None

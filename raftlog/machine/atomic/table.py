@@ -12,7 +12,7 @@ from collections.abc import (
 )
 from functools import cached_property, partial
 from itertools import islice
-from typing import Any, Generic, Self, TypeVar, get_args, overload
+from typing import Any, Self, TypeVar, get_args, overload
 
 from raftlog.core.versions import COPIES_TABLES
 from raftlog.machine.atomic import limits
@@ -21,13 +21,11 @@ from raftlog.machine.atomic.limits import MAX_KEY_BYTES, ROW_OVERHEAD, TableLimi
 from raftlog.machine.atomic.store import Store
 from raftlog.machine.atomic.transaction import ABSENT, Mode, StoredTable, TableType, scan
 
-K = TypeVar("K")
-V = TypeVar("V")
 Parts = TypeVar("Parts", bound=tuple[object, ...])
 _SHOWN_ROWS = 5
 
 
-class Table(Generic[K, V], MutableMapping[K, V]):
+class Table[K, V](MutableMapping[K, V]):
     """A mapping that is sorted by key and kept on disk, so that it may be larger than memory.
 
     Annotate a table in the body of a `Machine`, and use it like a dict. It starts empty (`raftlog docs tables`).
@@ -161,7 +159,7 @@ class Table(Generic[K, V], MutableMapping[K, V]):
 
     __hash__ = None  # type: ignore[assignment]
 
-    def __or__(self, other: "dict[K, V] | Table[K, V]") -> dict[K, V]:
+    def __or__(self, other: dict[K, V] | Table[K, V]) -> dict[K, V]:
         if not self._can_merge(other):
             return NotImplemented
         return self._as_dict() | (other.copy() if isinstance(other, Table) else dict(other))
@@ -187,7 +185,7 @@ class Table(Generic[K, V], MutableMapping[K, V]):
 
     @overload
     def range(
-        self: "Table[Parts, V]",
+        self: Table[Parts, V],
         start: tuple[object, ...] | None = None,
         stop: tuple[object, ...] | None = None,
         *,
@@ -243,13 +241,13 @@ class Table(Generic[K, V], MutableMapping[K, V]):
             )
         return self._as_dict
 
-    def keys(self) -> "_Keys[K]":
+    def keys(self) -> _Keys[K]:
         return _Keys(self)
 
-    def items(self) -> "_Items[K, V]":
+    def items(self) -> _Items[K, V]:
         return _Items(self)
 
-    def values(self) -> "_Values[V]":
+    def values(self) -> _Values[V]:
         return _Values(self)
 
     def popitem(self) -> tuple[K, V]:
@@ -283,7 +281,7 @@ class Table(Generic[K, V], MutableMapping[K, V]):
             raise TableLimitExceeded(table.type.place, "copy", size, limits.MAX_CHANGED_BYTES)
         return dict(self.range())
 
-    def _replace(self, rows: object) -> "Table[K, V]":
+    def _replace(self, rows: object) -> Table[K, V]:
         """Replace all rows, for an assignment to the attribute, and return the attribute's new object.
 
         With a dict, the old object would keep its rows, and the assigned object would become the attribute. Code that
@@ -331,14 +329,14 @@ def _check_unchanged(place: str, assigned: Mapping[Any, Any], copied: dict[Any, 
         )
 
 
-class _Keys(KeysView[K]):
+class _Keys[K](KeysView[K]):
     _mapping: Table[K, Any]
 
     def __reversed__(self) -> Iterator[K]:
         return reversed(self._mapping)
 
 
-class _Items(ItemsView[K, V]):
+class _Items[K, V](ItemsView[K, V]):
     _mapping: Table[K, V]
 
     def __iter__(self) -> Iterator[tuple[K, V]]:
@@ -348,7 +346,7 @@ class _Items(ItemsView[K, V]):
         return self._mapping.range(reverse=True)
 
 
-class _Values(ValuesView[V]):
+class _Values[V](ValuesView[V]):
     _mapping: Table[Any, V]
 
     def __contains__(self, value: object) -> bool:

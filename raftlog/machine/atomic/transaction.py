@@ -96,7 +96,7 @@ class OpenTable(msgspec.Struct):
     held: dict[bytes, Slot] = {}
     """The rows that a sweep would have forgotten, but for a reference to them."""
     growth: int = 0
-    added: "SortedList[bytes] | None" = None
+    added: SortedList[bytes] | None = None
     """The keys that exist and are not stored. They are sorted only once a loop needs them."""
     removed_until: dict[tuple[bytes, bool], bytes] = {}
     """For a loop's origin and direction, the key up to which all stored rows are removed. Keeps draining linear."""

@@ -61,7 +61,7 @@ class ListRevision(msgspec.Struct, frozen=True):
     """The groups of which only the name changes. Whole descriptions of many shards would not fit into a command."""
 
     @classmethod
-    def between(cls, old: GroupList, new: GroupList) -> "ListRevision":
+    def between(cls, old: GroupList, new: GroupList) -> ListRevision:
         changed, renamed = [], []
         for group in new.groups:
             if (before := old.find(group.id)) is None or msgspec.structs.replace(

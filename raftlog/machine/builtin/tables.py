@@ -206,7 +206,7 @@ class Tables:
             filter(None, (table.why_not_sealable(self[number]) for number, table in TABLES.items())), ""
         )
 
-    def after_split(self, *, of_child: bool) -> "Tables":
+    def after_split(self, *, of_child: bool) -> Tables:
         """Return the undivided tables of a child, or else those that the parent keeps. All others are empty."""
         kept = {
             number: self[number]

@@ -187,7 +187,7 @@ class Timers(Machine):
         if not self._by_key:
             self.since = self._numbers = 0
 
-    def _list_of(self, timer: Timer) -> "SortedList[Timer]":
+    def _list_of(self, timer: Timer) -> SortedList[Timer]:
         return self._by_log_time if timer.trusts_clock else self._by_monotonic
 
     def capture(self) -> object:

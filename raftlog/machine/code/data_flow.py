@@ -49,7 +49,6 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from raftlog.machine.code.sources import BUNDLED, INSTALLED
 from raftlog.machine.method import Method
 from raftlog.machine.state_machine import StateMachine
-from raftlog.util.syntax_trees import parse_source
 
 _CONTAINERS: Final = (MutableMapping, MutableSequence, MutableSet)
 _SCALARS: Final = (str, bytes, int, float, type(None))
@@ -96,17 +95,17 @@ class Place:
     is_copy: bool = False
     """Whether the object is a shallow copy of the dict in the place. `value` then has the items that both share."""
 
-    def overlaps(self, other: "Place") -> bool:
+    def overlaps(self, other: Place) -> bool:
         """Return whether one of the places is the other, or a part of the other."""
         return self._contains(other) or other._contains(self)
 
-    def _contains(self, other: "Place") -> bool:
+    def _contains(self, other: Place) -> bool:
         # Code that calls a function or a class does not read its attributes.
         is_code = _is(self.value, (type, FunctionType))
         return bool(self.path) and self.path[-1] in (other.path[-1:] if is_code else other.path)
 
     @property
-    def binding(self) -> "Place":
+    def binding(self) -> Place:
         """The variable or attribute that holds the object, and that an assignment changes."""
         return replace(
             self, path=self.path[:-1] if self.path[-1:] == (id(self.value),) else self.path, value=_UNKNOWN
@@ -854,7 +853,7 @@ def _definitions_in(text: str) -> dict[tuple[str, int], _Definition | None]:
     """
     definitions: dict[tuple[str, int], _Definition | None] = {}
     with suppress(SyntaxError, ValueError):
-        for node in ast.walk(parse_source(text)):
+        for node in ast.walk(ast.parse(text)):
             if isinstance(node, ast.FunctionDef):
                 first_line = node.decorator_list[0].lineno if node.decorator_list else node.lineno
                 definitions[node.name, first_line] = node

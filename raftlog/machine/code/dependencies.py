@@ -21,7 +21,6 @@ import xxhash
 from raftlog.machine.code.data_files import data_files_of
 from raftlog.machine.code.installed import libraries_of
 from raftlog.machine.code.sources import BUNDLED, sources_of
-from raftlog.util.syntax_trees import parse_source
 
 _MAX_NAME_LENGTH = 200
 _MAX_HASHED_BYTES = 16 << 20
@@ -71,7 +70,7 @@ def _version_of(package: str) -> str:
     """Return a package's version or hash, or "" if it is missing. The result is the same before and after an import."""
     try:
         spec = find_spec(package)
-    except (ImportError, ValueError):
+    except ImportError, ValueError:
         return ""
     file = Path((spec and spec.origin) or "")
     with suppress(OSError):
@@ -79,14 +78,14 @@ def _version_of(package: str) -> str:
             return found[1].decode()
     try:
         return metadata.version(package)
-    except (metadata.PackageNotFoundError, ValueError):
+    except metadata.PackageNotFoundError, ValueError:
         return _hash_of_file(str(file))
 
 
 def _strings_in(source: str) -> Iterator[str]:
     """Yield the string literals that could name a variable or a file."""
     with suppress(SyntaxError, ValueError, RecursionError):
-        for node in ast.walk(parse_source(source)):
+        for node in ast.walk(ast.parse(source)):
             if isinstance(node, ast.Constant) and isinstance(text := node.value, str):
                 if 0 < len(text) <= _MAX_NAME_LENGTH and text.isprintable():
                     yield text

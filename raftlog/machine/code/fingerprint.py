@@ -15,7 +15,6 @@ from functools import cache, lru_cache
 from types import ModuleType
 
 from raftlog.machine.code.sources import INSTALLED, digest_of, imported_names
-from raftlog.util.syntax_trees import parse_source
 
 _DEFINITION = re.compile(r"\n(?:class |def |async def |@)")
 _OWN_PACKAGES = ("raftlog", "jepsen_like")
@@ -175,8 +174,8 @@ def _parse_through_imports(source: str) -> ast.Module:
     """Parse a module up to the first definition after its last import. Parsing the rest would slow a node's start."""
     if definition := _DEFINITION.search(source, max(0, source.rfind("import"))):
         with suppress(SyntaxError):  # the match is in a string, or follows a decorator
-            return parse_source(source[: definition.start()])
-    return parse_source(source)
+            return ast.parse(source[: definition.start()])
+    return ast.parse(source)
 
 
 def _is_users_module(module: ModuleType, packages: frozenset[str]) -> bool:

@@ -18,7 +18,6 @@ from raftlog.machine.code.sources import Source, sources_of
 from raftlog.machine.handler import handlers_of
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import StateMachine
-from raftlog.util.syntax_trees import parse_source
 
 _DECORATOR = re.compile(r"\n@[\w.]*handler\(")
 _warned: dict[str | tuple[str, type[Warning], int], int] = {}
@@ -107,6 +106,6 @@ def _modules_with_handlers(root: Path, package: str) -> list[tuple[Source, list[
             if _DECORATOR.search(text := file.read_text(encoding="utf-8", errors="replace")):
                 name = ".".join(file.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
                 modules.append(
-                    (Source(name, str(file), text, file.name == "__init__.py"), parse_source(text).body)
+                    (Source(name, str(file), text, file.name == "__init__.py"), ast.parse(text).body)
                 )
     return modules

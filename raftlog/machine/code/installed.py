@@ -193,7 +193,7 @@ def _file_hashes(distribution: metadata.Distribution) -> Iterator[tuple[str, str
         actual = recorded
         if not (is_untouched and recorded.startswith("sha256=")):
             with suppress(*READ_ERRORS):
-                digest = hashlib.sha256(distribution.locate_file(path).read_bytes()).digest()  # type: ignore[attr-defined]
+                digest = hashlib.sha256(distribution.locate_file(path).read_bytes()).digest()
                 actual = "sha256=" + urlsafe_b64encode(digest).decode().rstrip("=")
         yield path, recorded, actual
 

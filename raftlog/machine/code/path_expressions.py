@@ -13,7 +13,6 @@ from itertools import islice, product
 from typing import NamedTuple, TypeAlias
 
 from raftlog.machine.code.sources import Source, locate
-from raftlog.util.syntax_trees import parse_source
 
 ANY = "\x01"
 """Stands for the part of a path that is unknown."""
@@ -65,7 +64,7 @@ class PathExpressions:
         self._steps_left = 0
         for source in (each for each in sources if each.is_text):
             with suppress(SyntaxError, ValueError, RecursionError):
-                self._collect(parse_source(source.text), Scope(source))
+                self._collect(ast.parse(source.text), Scope(source))
         for node, scope in self.nodes:
             if (
                 isinstance(node, ast.Call)

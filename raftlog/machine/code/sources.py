@@ -36,7 +36,6 @@ from raftlog import __version__
 from raftlog.core.deployment import Code
 from raftlog.machine.code import bytecode
 from raftlog.machine.code.file_hashes import READ_ERRORS, files_below, hash_of_file, resource_at
-from raftlog.util.syntax_trees import parse_source
 
 BUNDLED = ("raftlog", "statemachines", "jepsen_like")
 """The packages that come with a release. They never count as the user's code, not even in a checkout."""
@@ -98,7 +97,7 @@ class Source(msgspec.Struct, frozen=True, dict=True):
         texts: Iterable[object]
         try:
             if self.is_text:
-                tree = parse_source(self.text)
+                tree = ast.parse(self.text)
                 names = list(imported_names(tree.body, package))
                 definitions = "\n".join(_definitions(tree.body, self.text.split("\n")))
                 texts = (node.value for node in ast.walk(tree) if isinstance(node, ast.Constant))
@@ -506,7 +505,7 @@ class _PinnedFinder(MetaPathFinder):
 def spec_for(source: Source, name: str) -> ModuleSpec | None:
     """Return a specification that loads `source` as the module `name`, whatever its file holds now."""
     folders = [str(Path(source.file).parent)] if source.is_package else None
-    loader = _PinnedLoader(name, source)
+    loader: Any = _PinnedLoader(name, source)
     return spec_from_file_location(name, source.file, loader=loader, submodule_search_locations=folders)
 
 

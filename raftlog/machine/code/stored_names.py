@@ -126,12 +126,12 @@ class StoredPlace(NamedTuple):
     layout: _Layout
     shapes: Mapping[str, _Shape]
 
-    def of(self, data: bytes | Raw) -> "StoredPlace":
+    def of(self, data: bytes | Raw) -> StoredPlace:
         """Return the place without the alternatives of a union to which an encoded value does not belong."""
         layout = tuple(each for each in self.layout if self.shapes[each].may_hold(data))
         return self if layout == self.layout else StoredPlace(layout, self.shapes)
 
-    def at(self, step: str) -> "StoredPlace":
+    def at(self, step: str) -> StoredPlace:
         layouts = (_at_step(self.shapes[each].parts, step) or () for each in self.layout)
         return StoredPlace(tuple(each for layout in layouts for each in layout), self.shapes)
 
@@ -318,7 +318,7 @@ def _search_for_members(old: _Shape, new: _Shape, *, is_flag: bool) -> _Search |
             return ""
         try:
             value = msgspec.msgpack.decode(content)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             return ""
         values = [value]
         if is_flag and type(value) is int:
@@ -380,7 +380,7 @@ def _encode_key(key: object) -> bytes:
         return _encode([Raw(_encode_key(part)) for part in key])
     try:
         return _encode(key)
-    except (OverflowError, ValueError):  # a wide integer or a lone surrogate
+    except OverflowError, ValueError:  # a wide integer or a lone surrogate
         return _encode(None)
 
 

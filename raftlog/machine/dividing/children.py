@@ -84,7 +84,7 @@ class Division:
             copy.restore(copy.write(copy.capture()))
             rest.reduce_to(copy, shard)
 
-    def _keep(self, copy: Applier, part: Sequence[int]) -> "Division | None":
+    def _keep(self, copy: Applier, part: Sequence[int]) -> Division | None:
         """Reduce a copy to one of the `parts`. Return the next round, or None if the copy is now a child."""
         assert list(part) in self.parts, f"{part} is not among {self.parts}"
         if reason := copy.tables.why_not_sealable():

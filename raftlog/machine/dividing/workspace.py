@@ -16,7 +16,6 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.group_state import StateView
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
-from raftlog.machine.saving.stream_format import Chunk
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_kinds import Preparation, access_to
 from raftlog.machine.state_machine import StateMachine
@@ -115,7 +114,7 @@ class Workspace:
         self.cancel()
         _remove(self._copies, self.folder)
 
-    def _until_failure(self, pieces: Iterable[Chunk]) -> Iterator[Chunk]:
+    def _until_failure[Chunk](self, pieces: Iterable[Chunk]) -> Iterator[Chunk]:
         for piece in pieces:
             if self._failure:
                 raise LocalFailure(self._failure)

@@ -109,7 +109,7 @@ def _stores_sets(machine: Any) -> bool:
     return plan is not None and any(contains(hint, SET_TYPES) for hint in plan.saved_types.values())
 
 
-def in_sandbox(machine: type, context: Context, work: Callable[..., R], /, *args: Any) -> R:
+def in_sandbox[R](machine: type, context: Context, work: Callable[..., R], /, *args: Any) -> R:
     """Run work that all replicas of a class run at the position of this context."""
     if (sandbox := sandbox_of(machine)) is None or context.level < SANDBOXES_COMMANDS:
         return work(*args)

@@ -112,7 +112,7 @@ _IMPLEMENTATION: Final = frozenset(
 """The modules that need the original functions to implement their replacements."""
 
 
-def run_outside(work: Callable[..., R], /, *args: Any) -> R:
+def run_outside[R](work: Callable[..., R], /, *args: Any) -> R:
     """Run work that is no part of the command within which it happens to run."""
     return work(*args) if active.scope is None else Scope().run(work, *args)
 

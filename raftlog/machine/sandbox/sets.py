@@ -16,7 +16,6 @@ from raftlog.machine.code.bytecode import with_ordered_sets
 from raftlog.machine.sandbox.scope import active
 from raftlog.machine.values.ordered_sets import OrderedFrozenSet, OrderedSet, in_order
 from raftlog.util.redirect import find_referrers, override
-from raftlog.util.syntax_trees import parse_source
 
 _STORED: Final = (OrderedSet, OrderedFrozenSet)
 _ITERATE: Final = "__raftlog_iterate__"
@@ -77,7 +76,7 @@ def order_unpacking(module: ModuleType, source: str) -> None:
     """Let `{*members}` in a module's functions iterate. The interpreter copies the table without calling a method."""
     if not re.search(r"[{,]\s*\*", source):
         return
-    tree = parse_source(source, file := getattr(module, "__file__", None) or "")
+    tree = ast.parse(source, file := getattr(module, "__file__", None) or "")
     stars = [
         item
         for node in ast.walk(tree)

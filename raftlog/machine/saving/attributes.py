@@ -212,11 +212,11 @@ class ClassState:
         known = {name: value for name, value in values.items() if value is not msgspec.UNSET}
         return b"".join(self.pieces(plain_data.view(known, self._shallow, self._encoders)))
 
-    def copy_from(self, machine: object, before: "ClassState", old: object) -> None:
+    def copy_from(self, machine: object, before: ClassState, old: object) -> None:
         """Copy from `old` to a new state machine the attributes that both classes annotate with the same type."""
         ClassState.restore(self, machine, before.encode_attributes(old, self.same_typed(before)))
 
-    def same_typed(self, before: "ClassState") -> list[str]:
+    def same_typed(self, before: ClassState) -> list[str]:
         """Return the attributes that a migration copies."""
         return [
             name for name in self.names if name in before.names and before.hints[name] == self.hints[name]

@@ -33,7 +33,7 @@ class OverflowFile(Protocol):
         """Write the content if the disk has space by now, and then call `end_overflow`."""
 
 
-_overflow: "weakref.WeakKeyDictionary[OverflowFile, Path]" = weakref.WeakKeyDictionary()
+_overflow: weakref.WeakKeyDictionary[OverflowFile, Path] = weakref.WeakKeyDictionary()
 """The folder for which each file waits. All tables of a node share one folder, and so the limit."""
 
 

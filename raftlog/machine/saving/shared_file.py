@@ -75,7 +75,7 @@ class SharedFile:
             try:
                 os.link(self._source, path)
                 return
-            except (FileNotFoundError, FileExistsError):
+            except FileNotFoundError, FileExistsError:
                 raise
             except OSError:  # a different file system, no support for hard links, or too many links
                 pass

@@ -17,7 +17,7 @@ from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
 from raftlog.machine import inheritance
 from raftlog.machine.saving import plain_data
 from raftlog.machine.saving.attributes import ClassState, attributes_of, can_save, saved_type
-from raftlog.machine.saving.stream_format import Chunk
+from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import MachineRefused, why_unsupported
 from raftlog.machine.tracking.state import level_of
 from raftlog.util.annotations import annotations_of
@@ -79,7 +79,7 @@ def choose_state(
     return None
 
 
-def _compose(cls: Any, state: "ComposedState", older: "ComposedState") -> Any:
+def _compose(cls: Any, state: ComposedState, older: ComposedState) -> Any:
     """Install `capture`, `write` and `restore` methods on `cls`, and return the value of its `_state`.
 
     The methods delegate to `state`, and below the feature level `COMMANDS_ARE_ATOMIC` to `older`.
@@ -103,14 +103,14 @@ def _compose(cls: Any, state: "ComposedState", older: "ComposedState") -> Any:
 class _StateByLevel:
     """The `_state` of a class some of whose attributes are saved only from the level `COMMANDS_ARE_ATOMIC` on."""
 
-    def __init__(self, state: "ComposedState", older: "ComposedState") -> None:
+    def __init__(self, state: ComposedState, older: ComposedState) -> None:
         self._state = state
         self._older = older
 
-    def of(self, machine: object) -> "ComposedState":
+    def of(self, machine: object) -> ComposedState:
         return self._state if level_of(machine) >= COMMANDS_ARE_ATOMIC else self._older
 
-    def __get__(self, machine: object, owner: type) -> "ComposedState | None":
+    def __get__(self, machine: object, owner: type) -> ComposedState | None:
         state = self._state if machine is None else self.of(machine)
         return None if state.is_inherited else state
 
@@ -251,12 +251,16 @@ def detect_composed(chunks: Iterable[bytes]) -> tuple[bool, Iterator[bytes]]:
     return _detect(_is_composed, chunks)
 
 
-def detect_tables(chunks: Iterable[Chunk]) -> tuple[bool, Iterator[Chunk]]:
+def detect_tables[Chunk: (bytes, bytes | SharedFile)](
+    chunks: Iterable[Chunk],
+) -> tuple[bool, Iterator[Chunk]]:
     """Return whether a class with a `Table` has written the chunks, and an iterator over all of the chunks."""
     return _detect(lambda first: first.startswith(TABLES_MAGIC), chunks)
 
 
-def _detect(matches: Callable[[bytes], bool], chunks: Iterable[Chunk]) -> tuple[bool, Iterator[Chunk]]:
+def _detect[Chunk: (bytes, bytes | SharedFile)](
+    matches: Callable[[bytes], bool], chunks: Iterable[Chunk]
+) -> tuple[bool, Iterator[Chunk]]:
     chunks = iter(chunks)
     first = next(chunks, None)
     is_match = matches(first) if isinstance(first, bytes) else False

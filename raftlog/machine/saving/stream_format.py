@@ -21,7 +21,7 @@ In memory, a stream is an iterable of bytes and `SharedFile` objects. Each file 
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import xxhash
@@ -94,10 +94,9 @@ class SnapshotHead(msgspec.Struct, frozen=True, array_like=True):
     deployment: Deployment | None = None
 
 
-Chunk = TypeVar("Chunk", bytes, bytes | SharedFile)
-
-
-def write_stream(head: SnapshotHead, machines: Iterable[Iterable[Chunk]]) -> Iterator[bytes | Chunk]:
+def write_stream[Chunk: (bytes, bytes | SharedFile)](
+    head: SnapshotHead, machines: Iterable[Iterable[Chunk]]
+) -> Iterator[bytes | Chunk]:
     """Yield a whole snapshot stream frame by frame. Each shared file precedes the frame that refers to it."""
     digest = xxhash.xxh3_64()
     for frame in _frames(head, machines):
@@ -118,7 +117,9 @@ def with_head(pieces: Iterable[bytes], change: Callable[[SnapshotHead], Snapshot
     yield _frame(END, _END.pack(digest.intdigest()))
 
 
-def _frames(head: SnapshotHead, machines: Iterable[Iterable[Chunk]]) -> Iterator[bytes | Chunk]:
+def _frames[Chunk: (bytes, bytes | SharedFile)](
+    head: SnapshotHead, machines: Iterable[Iterable[Chunk]]
+) -> Iterator[bytes | Chunk]:
     yield _head_frame(head)
     for parts in machines:
         for part in parts:

@@ -63,7 +63,7 @@ def restore_repairing(
             repaired = Repair(
                 saving, ChangedMeanings(names, newest, version), level_of(machine)
             ).of_attributes(content)
-        except (AnnotationChanged, ValueError):
+        except AnnotationChanged, ValueError:
             raise error from None
         machine.restore([repaired], version)
 

@@ -41,7 +41,7 @@ class Place:
     def codec(self) -> Codec:
         return codec_of(self.node, STATE)
 
-    def form_of(self, data: Data) -> "tuple[Form, Container, Data] | None":
+    def form_of(self, data: Data) -> tuple[Form, Container, Data] | None:
         """Return the object or container that a value is, its header, and the value without a union's wrapper."""
         name, content = unwrap(data)
         if name is None or not any(form.codec.name == name for form in self.forms):
@@ -122,6 +122,6 @@ def decode_untyped(data: Data) -> Any:
     """Decode MessagePack without types. A map whose keys are objects becomes a flat list of keys and values."""
     try:
         return msgspec.msgpack.decode(data)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         container = container_in(data)
     return bytes(data) if container is None else list(map(decode_untyped, values_in(data, container)))

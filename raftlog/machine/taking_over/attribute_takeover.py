@@ -149,7 +149,7 @@ class AttributeTakeover:
         """Raise SnapshotRefused for an error of the user's types or code in an attribute, or in the state if ""."""
         try:
             yield
-        except (SnapshotRefused, OldCodeUnusable, MemoryError, OSError):
+        except SnapshotRefused, OldCodeUnusable, MemoryError, OSError:
             raise
         except USER_ERRORS as error:
             reason = describe_error(error).removesuffix(MIGRATION_ADVICE)

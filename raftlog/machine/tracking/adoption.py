@@ -14,7 +14,7 @@ class Guard:
 
     __slots__ = ("outer", "tracker", "value")
 
-    def __init__(self, tracker: Any, outer: "Guard | None") -> None:
+    def __init__(self, tracker: Any, outer: Guard | None) -> None:
         self.tracker = tracker
         """The `NodeTracker` that verifies the rule."""
         self.outer = outer

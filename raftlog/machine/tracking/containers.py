@@ -9,7 +9,7 @@ import copy
 from collections.abc import Callable, Iterable, MutableMapping
 from itertools import chain, islice, repeat
 from operator import index
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, SupportsIndex
 
 import sortedcontainers
 
@@ -308,7 +308,7 @@ class TrackedSequence(Tracked):
         self.extend(values)
         return self
 
-    def __imul__(self: Any, times: int) -> Any:
+    def __imul__(self: Any, times: SupportsIndex) -> Any:
         self._splice(0, len(self), list(self * times))
         return self
 
@@ -317,7 +317,7 @@ def undo_splice(node: Any, start: int, old: list[Any], new: list[Any], length: i
     node._replace(start, start + len(old) + len(node) - length, old)
 
 
-class TrackedList(TrackedSequence, list[Any]):  # type: ignore[misc]
+class TrackedList(TrackedSequence, list[Any]):
     __slots__ = _SLOTS
     _plain = list
 
@@ -449,7 +449,7 @@ class TrackedDeque(TrackedSequence, collections.deque[Any]):
         self._splice(at, at + 1, [])
         return value
 
-    def rotate(self, steps: int = 1, /) -> None:
+    def rotate(self, steps: SupportsIndex = 1, /) -> None:
         steps = index(steps) % (len(self) or 1)
         if steps <= len(self) // 2:
             for _ in range(steps):

@@ -71,7 +71,7 @@ class ObjectImage:
         for form, objects, contents in self._groups:
             yield from map(id, chain(objects, chain.from_iterable(map(form.parts, contents))))
 
-    def _changes(self) -> Iterator[tuple["_Form", Any, Any]]:
+    def _changes(self) -> Iterator[tuple[_Form, Any, Any]]:
         for form, objects, contents in self._groups:
             for target, before in zip(objects, contents, strict=True):
                 if not _is_same(form.read(target), before):

@@ -18,7 +18,7 @@ from raftlog.machine.values.object_fields import set_field
 _READERS: Final = sys.stdlib_module_names | {"raftlog", "pydantic"}
 """The packages that only read the `__dict__` of a stored object, or whose writes are logged in another way."""
 
-_plain_states: "tuple[weakref.ref[Any], ...]" = ()
+_plain_states: tuple[weakref.ref[Any], ...] = ()
 """The states of plain instances, whose objects a unit test may change between two calls."""
 
 

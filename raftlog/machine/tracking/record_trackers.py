@@ -245,7 +245,7 @@ class RecordTracker(NodeTracker):
         mark = len(log.writes)
         try:
             run_init_hooks(record)
-        except (MemoryError, RecursionError):
+        except MemoryError, RecursionError:
             raise
         except Exception as error:  # noqa: BLE001 - the user's hook
             raise Unstorable.of(

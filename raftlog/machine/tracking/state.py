@@ -497,7 +497,7 @@ class TrackedState:
         mark = len(self.log.writes)
         try:
             return self._adopt(name, value, commit)
-        except (TypeError, RecursionError):
+        except TypeError, RecursionError:
             if is_strict:
                 raise
         self.log.undo(mark)

@@ -152,7 +152,7 @@ class TrackerBuilder:
         return LeafTracker(union)
 
 
-def _identity(node: shapes.Type) -> Hashable:
+def _identity(node: shapes.Type) -> tuple[Any, ...]:
     """Return a value that is equal for types with the same values."""
     node = unwrapped(node)
     if isinstance(node, OBJECT_TYPES):

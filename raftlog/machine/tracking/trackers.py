@@ -55,7 +55,7 @@ class Tracker:
 
     has_nodes = False
     """Whether a value of the type may be, or contain, something that changes in place."""
-    parts: Sequence["Tracker"] = ()
+    parts: Sequence[Tracker] = ()
     """The trackers of the values directly within a value."""
 
     def __init__(self, node: shapes.Type) -> None:

@@ -163,7 +163,7 @@ class WriteDigest:
             if old is ABSENT or _has_node(old) or _has_node(new) or _differ(canonical(old), value):
                 self._added.append((*place, value))
 
-    def _add_items(self, path: tuple[Any, ...], changes: "_ItemChanges", written: Container[int]) -> None:
+    def _add_items(self, path: tuple[Any, ...], changes: _ItemChanges, written: Container[int]) -> None:
         if changes.tail is not None:
             self._added.append((path, len(changes.node), list(map(canonical, changes.tail))))
         for item, count in changes.except_tail():

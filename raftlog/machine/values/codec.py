@@ -129,7 +129,7 @@ def own_encoder(annotation: Any, use: Use) -> Callable[[Any], bytes] | None:
     return None if is_native(annotation) else codec_of(type_tree(annotation), use).encode
 
 
-def codec_of(node: shapes.Type, use: Use) -> "Codec":
+def codec_of(node: shapes.Type, use: Use) -> Codec:
     """Return the codec for the values of a type tree."""
     node = unwrapped(node)
     kinds: Sequence[tuple[Any, Callable[[Any, Use], Codec]]] = (

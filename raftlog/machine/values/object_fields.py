@@ -79,7 +79,7 @@ class ObjectChecker:
         }
         """The types whose values need no further checks."""
 
-    def _add_fields(self, fields: Iterable[shapes.Field]) -> "list[tuple[str, ObjectChecker]]":
+    def _add_fields(self, fields: Iterable[shapes.Field]) -> list[tuple[str, ObjectChecker]]:
         """Register the fields of a class, and return those that may contain objects."""
         checkers = [(field, ObjectChecker([field.type])) for field in fields]
         self._fields |= {
@@ -174,7 +174,7 @@ def _has_more_attributes(value: object, base: type) -> bool:
         return False
     try:  # the `__post_init__` of `base` may set the same attributes
         arrived: object = msgspec.msgpack.decode(msgspec.msgpack.encode(value), type=base)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return True
     return not extra <= _extra_attributes(arrived)
 

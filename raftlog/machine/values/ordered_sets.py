@@ -19,7 +19,7 @@ _OPERATIONS = (
 )  # fmt: skip
 
 
-def in_order(values: Iterable[T]) -> list[T]:
+def in_order[T](values: Iterable[T]) -> list[T]:
     """Sort the members of a set or the keys of a dict, also if Python cannot compare them."""
     items: list[Any] = list(values)
     items.sort(key=None if set(map(type, items)) in ({str}, {int}) else _sort_key)

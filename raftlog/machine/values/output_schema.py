@@ -67,7 +67,7 @@ class _Scope(NamedTuple):
         self.skipped.append(self.place)
         self.place.warn()
 
-    def inside(self, schema: Any, subject: str) -> "_Scope":
+    def inside(self, schema: Any, subject: str) -> _Scope:
         """Return the scope of a field or validator of a class. Only pydantic's classes validate when they are built."""
         cls = schema["cls"]
         is_validated = (
@@ -222,7 +222,7 @@ def _watched(check: Callable[..., Any], place: Place) -> Callable[..., Any]:
         before = _content(value)
         try:
             result = check(value, *more)
-        except (TypeError, AttributeError):
+        except TypeError, AttributeError:
             if not more or getattr(more[-1], "data", {}) is not None:
                 raise
             place.warn()  # an annotation is checked without the other fields of its class
@@ -240,7 +240,7 @@ def _content(value: Any) -> object:
         return value
     try:
         return msgspec.msgpack.encode(value)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return repr(value)
 
 

@@ -136,7 +136,7 @@ def without_table_alias(hint: Any) -> Any:
             aliases.append(origin)
             try:
                 inner = _alias_value(inner)
-            except (NameError, TypeError):  # `type_tree` reports the alias, if it matters
+            except NameError, TypeError:  # `type_tree` reports the alias, if it matters
                 return hint
         else:
             return hint
@@ -163,7 +163,7 @@ def _native_tree(annotation: Any) -> shapes.Type | None:
         return known[1]
     try:
         root = shapes.type_info(annotation)
-    except (TypeError, NameError, ValueError, RecursionError):
+    except TypeError, NameError, ValueError, RecursionError:
         return None
     if not is_safe(root, ()):
         return None
@@ -193,7 +193,7 @@ class _Scope(NamedTuple):
     config: Mapping[str, Any] | None = None
     """The configuration of the enclosing pydantic class, if there is one."""
 
-    def enter(self, owner: Any, problem: str) -> "_Scope":
+    def enter(self, owner: Any, problem: str) -> _Scope:
         if owner in self.ancestors:
             raise UnsupportedType(problem)
         return self._replace(ancestors=(*self.ancestors, owner))
@@ -345,7 +345,7 @@ def zone_named(key: str) -> ZoneInfo:
         raise ValueError(f"{key} differs between hosts")
     try:
         return ZoneInfo(key)
-    except (LookupError, OSError):
+    except LookupError, OSError:
         raise UnknownZone(
             f"this host has no time zone {key!r:.80}: check the name, or update tzdata"
         ) from None

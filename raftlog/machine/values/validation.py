@@ -76,7 +76,7 @@ class InvalidValue(Portable, ValueError):
         self.path = path
         """The place of the offending value, such as `order.lines[2].count`; empty for the whole value."""
 
-    def within(self, step: str | int) -> "InvalidValue":
+    def within(self, step: str | int) -> InvalidValue:
         """Return this error as the enclosing value reports it. `step` is a field name, a key or an index."""
         head = f"[{step}]" if isinstance(step, int) else shorten(step)
         return InvalidValue(self.reason, head + ("." if self.path[:1] not in ("", "[") else "") + self.path)
@@ -129,7 +129,7 @@ def input_converter(node: shapes.Type) -> Step:
     return partial(_visitor(node, Place()), _Mode.JSON)
 
 
-_fields_by_class: dict[Any, "_Fields"] = {}
+_fields_by_class: dict[Any, _Fields] = {}
 
 
 def build_from_input(node: PydanticClass, fields: dict[str, Any]) -> Any:
@@ -288,7 +288,7 @@ class _Annotation:
         """Return whether a node could decode a value as it is."""
         try:
             self._codec.decode(self._codec.encode(value))
-        except (TypeError, ValueError, OverflowError, LookupError):
+        except TypeError, ValueError, OverflowError, LookupError:
             return False
         return True
 

@@ -259,12 +259,6 @@ class _Wakeup:
 def interrupt(thread: threading.Thread) -> None:
     """Raise `CallInterrupted` in a thread as soon as the thread runs Python code."""
     _raise_in_thread(thread, CallInterrupted)
-    if sys.version_info < (3, 13):
-        # One flag tells all threads that an exception is pending, and only a delivery clears the flag. While the target
-        # waits in C code, the flag would slow down every thread, and on 3.11 hang any thread that is being traced. So
-        # deliver an exception here. The target sets the flag again when it acquires the GIL.
-        with suppress(CallInterrupted):
-            _raise_in_thread(threading.current_thread(), CallInterrupted)
 
 
 def _is_at_safe_point(thread: threading.Thread) -> bool:

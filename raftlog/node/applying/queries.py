@@ -298,7 +298,7 @@ class Queries:
 
     def _ask_later(
         self, ask: Callable[[], Answer], later: AnswerLater, caller: QueryCaller
-    ) -> "asyncio.Future[Result]":
+    ) -> asyncio.Future[Result]:
         """Postpone a query until the state machine wakes it or the wait times out, then run the query again."""
         loop, loop_thread = asyncio.get_running_loop(), threading.get_ident()
 

@@ -96,5 +96,5 @@ class CallSamples:
 def _opens_pipeline(body: bytes) -> bool:
     try:
         return bool(getattr(Sessions._commands.decode(body), "ordered", False))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False

@@ -108,7 +108,7 @@ class Forwards:
         self._left_link = max(self._left_link, reply.id.counter)
         try:
             results = _results.decode(reply.replies)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             results = []
         if len(results) == len(sent.calls.commands):
             self.reflected = max(self.reflected, reply.applied)

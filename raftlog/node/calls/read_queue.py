@@ -6,7 +6,6 @@ Reads that name their own minimum index skip the first step, and wait in `IndexW
 from collections import deque
 from collections.abc import Callable, Iterator
 from heapq import heapify, heappop, heappush
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -14,7 +13,6 @@ from raftlog.core.ids import Boot, Index, Micros, RequestId
 from raftlog.machine.result import Result
 from raftlog.transport.client.consistency import Level, LevelKind
 
-T = TypeVar("T")
 _SPARE = 16
 """The number of timed-out requests that may stay in the heap before the heap is rebuilt."""
 
@@ -196,7 +194,7 @@ class ReadQueue:
             done(result)
 
 
-class IndexWaiters(Generic[T]):
+class IndexWaiters[T]:
     """Requests that each wait until an index is applied or a timeout passes.
 
     Invariants: all requests have the same timeout, so the oldest expires first; each request is returned once.

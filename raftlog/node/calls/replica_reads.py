@@ -130,7 +130,7 @@ class ReplicaReads:
         reason = self._state.why_hidden
         return self._errors.fenced(reason) if reason else self._errors.cannot_apply()
 
-    def query_later(self, ask: Callable[[], Answer]) -> "asyncio.Future[Result]":
+    def query_later(self, ask: Callable[[], Answer]) -> asyncio.Future[Result]:
         """Call `ask` once the running command or query has finished, and return a future of the result."""
         return future_of_callback(
             lambda done: self._apply_queue.queries.waiting.append(

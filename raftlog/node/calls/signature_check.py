@@ -233,7 +233,7 @@ def _shortened_body(body: bytes, counts: Mapping[bytes, int]) -> bytes:
     count = next(count for start, count in counts.items() if body.startswith(start))
     try:
         return msgspec.msgpack.encode(_split_array(body)[: count + 1])
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return body
 
 

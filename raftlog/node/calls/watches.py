@@ -45,7 +45,7 @@ class _Poll:
     __slots__ = ("caller", "done", "ends_at", "is_overdue", "runs_before", "seen", "watch")
 
     def __init__(
-        self, watch: "_Watch", seen: int, caller: QueryCaller, done: Callable[[Result], None], ends_at: Micros
+        self, watch: _Watch, seen: int, caller: QueryCaller, done: Callable[[Result], None], ends_at: Micros
     ) -> None:
         self.watch = watch
         self.seen = seen
@@ -101,7 +101,7 @@ class Watches(QueryCaller):
         state: ReplicaState,
         counts: GroupCounts,
         budget: WatchBudget,
-        run_queries: Callable[[Sequence[tuple[int, bytes]], QueryCaller], "Answers | None"],
+        run_queries: Callable[[Sequence[tuple[int, bytes]], QueryCaller], Answers | None],
         may_serve: Callable[[], bool],
         on_end: Callable[[], None],
     ) -> None:

@@ -303,7 +303,7 @@ class Standby:
         if deployment is not None and (self.deployment is None or deployment.since >= self.deployment.since):
             self.deployment = deployment
 
-    def continue_from(self, earlier: "Standby") -> None:
+    def continue_from(self, earlier: Standby) -> None:
         """Keep what the standby from before a fetched snapshot has found out."""
         self._discard(earlier._crossed_state)
         self.learn(earlier.deployment)

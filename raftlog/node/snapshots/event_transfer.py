@@ -109,6 +109,6 @@ async def serve_events(stream: EventStream | None, wanted: EventsWanted, last: I
     try:
         async with asyncio.timeout(_SOURCE_TIMEOUT):  # the stream of a closed replica may never open
             portion = await stream.export_events(start, confirmed=Position(last + 1))
-    except (DiskError, TimeoutError):
+    except DiskError, TimeoutError:
         return None
     return b"" if portion is None else b"".join(frame_pieces(encode_portion(portion), wanted.group))

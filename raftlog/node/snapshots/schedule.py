@@ -812,7 +812,7 @@ class SnapshotSchedule:
             if index is None:
                 return False
             log_time = await self._log_time(index)
-        except (CompactedLog, LogDamaged):
+        except CompactedLog, LogDamaged:
             return False
         if index <= self._raft.state.snapshot.index:
             self._raft.compact(index, log_time, self._context.clock.monotonic())

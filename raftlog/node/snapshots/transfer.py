@@ -257,7 +257,7 @@ class PartsReceiver:
             wanted = [PieceWanted(manifest.id.value, number, at, min(size, length - at)) for at in offsets]
             try:
                 content += await self._pieces(peer, wanted)
-            except (PeerUnreachable, TimeoutError):
+            except PeerUnreachable, TimeoutError:
                 self._give_up_if_silent(peer, fetch, self._now - answered_at)
                 await asyncio.sleep(_PAUSE)
                 continue
@@ -289,7 +289,7 @@ class PartsReceiver:
         try:
             async with asyncio.timeout(TIMEOUT):
                 piece = await self._context.bulk.fetch(peer, wanted)
-        except (PeerUnreachable, TimeoutError):
+        except PeerUnreachable, TimeoutError:
             self._piece_size.record_failure()
             raise
         self._piece_size.record_arrival(len(piece), self._now - started_at)

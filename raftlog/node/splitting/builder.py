@@ -184,7 +184,7 @@ class ChildBuilder:
                 while (piece := await offload.run(read) if is_file else read()) is not None:
                     await writer.write(piece)
                 await writer.commit(child.digest)
-            except (DiskError, LocalFailure):
+            except DiskError, LocalFailure:
                 with suppress(DiskError):
                     await snapshots.remove_attempt(id)
                 raise

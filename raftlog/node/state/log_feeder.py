@@ -168,7 +168,7 @@ class LogReader:
                 await self._context.wal.read(self._group, index, index, max_bytes=1)
             except DiskError:
                 continue
-            except (CompactedLog, LogDamaged):
+            except CompactedLog, LogDamaged:
                 pass  # stop retrying: a compacted entry is not needed, and damage is permanent
             else:
                 self._on_event("the log can be read again", {"group": self._group, "index": index})

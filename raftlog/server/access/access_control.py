@@ -182,7 +182,7 @@ class Permit:
     def caller(self) -> Caller:
         return self._caller
 
-    def with_token(self, token: str) -> "Permit | None":
+    def with_token(self, token: str) -> Permit | None:
         """Return a permit for this caller with `token` added, or None if the access list lacks the token."""
         caller = Caller(self._caller.names, fingerprint(token))
         return Permit(self._access, caller) if self._access.lists_token(caller) else None

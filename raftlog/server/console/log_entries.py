@@ -156,7 +156,7 @@ def _format_call(command: Command, kind: type[StateMachine]) -> str:
         name, *arguments = (
             masked_call(kind, command.body) if command.machine == MACHINE else split_call(command.body)
         )
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return f"{len(command.body)} bytes"
     if (table := TABLES.get(command.machine)) is not None:
         name, arguments = display_name(command), arguments[: table.shown_arguments]

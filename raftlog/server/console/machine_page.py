@@ -379,7 +379,7 @@ def _as_json(field: Field, text: str | None) -> bytes:
         return b"null"
     try:
         return bytes(msgspec.json.decode(text, type=msgspec.Raw))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         example = f", such as {field.example}" if field.example else ""
         raise ValueError(f"{field.name} takes {field.hint.partition(';')[0]}{example}") from None
 

@@ -320,7 +320,7 @@ class ConsolePage:
         """Return a cell for a log time in microseconds, which the browser shows in its own time zone."""
         try:
             return Cell("") if micros is None else as_cell(datetime.fromtimestamp(micros / 1e6, UTC))
-        except (ValueError, OverflowError, OSError):  # a client's clock may be anywhere
+        except ValueError, OverflowError, OSError:  # a client's clock may be anywhere
             return as_cell(micros)
 
     def _add(self, kind: str, **content: object) -> None:

@@ -250,7 +250,7 @@ class OwnNode:
             members=members,
         )
 
-    def machines(self) -> dict[str, "OwnNode"]:
+    def machines(self) -> dict[str, OwnNode]:
         """Return an `OwnNode` for each state machine or shard, by name, for work across state machines."""
         if (node := self._node()) is None:
             return {}
@@ -260,7 +260,7 @@ class OwnNode:
             if group.is_public and not group.is_attached and node.machines.class_of(group.id) is not None
         }
 
-    def machine_by_id(self, machine_id: int) -> "OwnNode":
+    def machine_by_id(self, machine_id: int) -> OwnNode:
         """Return the `OwnNode` that has this `machine_id`. The state machine may have been split or removed."""
         return OwnNode(self._context, self._node, self.advertised, GroupId(machine_id), always_forwards=True)
 
@@ -584,7 +584,7 @@ class OwnNode:
         permit = CURRENT_PERMIT.get()
         return permit is None or permit.why_denied(role, Scope(self.machine_name, part)) is None
 
-    def _attached(self) -> Mapping[int, "OwnNode"]:
+    def _attached(self) -> Mapping[int, OwnNode]:
         """Return a view of each attached group, by number. A view outlives list changes, since it orders commands."""
         if (node := self._node()) is not None and (
             listed := node.machines.refresh_list()
@@ -640,7 +640,7 @@ async def _raise(error: Exception) -> Never:
         del error  # else the error and this frame form a cycle, which keeps the caller's request
 
 
-async def _decode_answer(
+async def _decode_answer[**P, R](
     method: Method[..., P, R], answer: Result | Awaitable[Result], follow_split: _FollowSplit | None = None
 ) -> R:
     result = answer if isinstance(answer, Result) else await answer

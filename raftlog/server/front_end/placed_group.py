@@ -53,9 +53,7 @@ class PlacedGroup:
         self._local_commands = 0
         self._local_finished = asyncio.Event()
 
-    def submit_locally(
-        self, submit: Callable[[_Done], None], follow_split: _Call
-    ) -> "asyncio.Future[Result]":
+    def submit_locally(self, submit: Callable[[_Done], None], follow_split: _Call) -> asyncio.Future[Result]:
         """Submit a command to this node's replica. If a split rejects it, run `follow_split` before later calls."""
         answer: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
 
@@ -78,7 +76,7 @@ class PlacedGroup:
 
     def submit(
         self, command: Command, method: Call, on_applied: Callable[[Index], None], follow_split: _Call
-    ) -> "asyncio.Future[Result]":
+    ) -> asyncio.Future[Result]:
         """Run a command once the earlier commands have their results, since those may need another attempt.
 
         `on_applied` gets an index that covers the command, before the caller gets the result.
@@ -93,7 +91,7 @@ class PlacedGroup:
 
         return self.run_in_order(forward)
 
-    def run_in_order(self, call: _Call) -> "asyncio.Future[Result]":
+    def run_in_order(self, call: _Call) -> asyncio.Future[Result]:
         """Run a call in the background, once the earlier calls have their results."""
 
         async def after_local_commands() -> Result:

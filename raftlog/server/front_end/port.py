@@ -97,7 +97,7 @@ class FrontEndPort:
                 ssl=None if tls is None else tls.http_context,
                 ssl_handshake_timeout=None if tls is None else HANDSHAKE_SECONDS,
             )
-        except (OSError, UnicodeError):  # UnicodeError: a malformed host name
+        except OSError, UnicodeError:  # UnicodeError: a malformed host name
             reason = why_not_bound(self._listen)
             raise CannotServe(
                 f"the front end cannot listen at {self._listen}: {reason}; choose another port"
@@ -215,14 +215,14 @@ class FrontEndPort:
                 await served.serve(reader, writer, permit if access.restricted else None)
         except ConnectionRefusedError as error:
             self._log_refusal(str(error))
-        except (ConnectionError, TimeoutError):
+        except ConnectionError, TimeoutError:
             pass
         except CallError as error:  # usually there is no leader, and the client tries another node
             self._log_refusal(str(error))
         except HANDLER_ERRORS as error:
             has_ended = self._closing or (served is not None and served.has_ended)
             if has_ended and isinstance(error, asyncio.CancelledError):
-                return  # until Python 3.12, asyncio reports a connection whose task ends as cancelled
+                return
             raise_own_cancellation(error)
             if not is_disconnect(error, writer.transport):
                 self._context.internal_errors.report("front_end", error)

@@ -116,7 +116,7 @@ class LogService:
             raise LinkBroken("the node does not run")
         try:
             await service.serve_link(link, OwnNodePermit())
-        except (LinkBroken, BadFrame):
+        except LinkBroken, BadFrame:
             raise
         except Exception as error:
             self._on_error(error)

@@ -8,7 +8,6 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import TypeVar
 
 import grpc
 import grpc.aio
@@ -47,7 +46,6 @@ _STATUS = {
 _Context = grpc.aio.ServicerContext[bytes, bytes]
 PEER = "raftlog.pb.Peer"
 _STOP_SECONDS = 0.5
-M = TypeVar("M", bound=Message)
 
 
 class GrpcPort:
@@ -316,7 +314,7 @@ def _reflection_handlers(services: Iterable[str]) -> grpc.GenericRpcHandler:
     return grpc.method_handlers_generic_handler(reflection.SERVICE_NAME, {"ServerReflectionInfo": handler})
 
 
-async def _parse(kind: type[M], request: bytes, context: _Context) -> M:
+async def _parse[M: Message](kind: type[M], request: bytes, context: _Context) -> M:
     try:
         return kind.FromString(request)
     except DecodeError:

@@ -30,7 +30,7 @@ class HandlerLoop:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._is_closing = False
 
-    def start(self, work: Work[None]) -> "tuple[asyncio.Future[BaseException | None], Callable[[], None]]":
+    def start(self, work: Work[None]) -> tuple[asyncio.Future[BaseException | None], Callable[[], None]]:
         """Start a coroutine. Return a future of its exception, if any, and a function that cancels the coroutine.
 
         The future belongs to the node's loop, and is done only once the coroutine has really ended.
@@ -46,7 +46,7 @@ class HandlerLoop:
                 return error
             return None
 
-        def report(task: "asyncio.Task[BaseException | None]") -> None:
+        def report(task: asyncio.Task[BaseException | None]) -> None:
             error = asyncio.CancelledError() if task.cancelled() else task.result()
             _call_soon(self._node_loop, lambda: ended.set_result(error))
 

@@ -67,7 +67,7 @@ class CallOptions(NamedTuple):
     @classmethod
     def of(
         cls, request: web.Request, deadline: float | None = None, level: Level | None = None
-    ) -> "CallOptions":
+    ) -> CallOptions:
         """Read a request's options, except for those that are given. Raises `CallFailure` if one is invalid."""
         try:
             seconds = parse_duration(request.query.get("timeout", "10")) if deadline is None else deadline

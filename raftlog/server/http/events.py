@@ -67,9 +67,7 @@ def event_routes(machines: HttpMachines, *, v1: bool = False) -> Sequence[Route]
         prefix = request.query.get("prefix", "")
         return await stream_events(request, machine, prefix, chunks(request, machine, prefix))
 
-    async def chunks(
-        request: web.Request, machine: TargetMachine, prefix: str
-    ) -> AsyncGenerator[bytes, None]:
+    async def chunks(request: web.Request, machine: TargetMachine, prefix: str) -> AsyncGenerator[bytes]:
         event_classes = _kinds(request, {kind.__name__: kind for kind in machine.kind.emits})
         # A browser that reconnects may reach a node of an earlier release, which rejects an id with a history.
         format_position = str if machines.level >= BEGINS_HISTORY else _without_history
@@ -105,7 +103,7 @@ def event_routes(machines: HttpMachines, *, v1: bool = False) -> Sequence[Route]
 
 
 async def stream_events(
-    request: web.Request, machine: TargetMachine, prefix: str, chunks: AsyncGenerator[bytes, None]
+    request: web.Request, machine: TargetMachine, prefix: str, chunks: AsyncGenerator[bytes]
 ) -> web.StreamResponse:
     """Respond with chunks of server-sent events, as long as the caller may read the events with this key prefix.
 

@@ -90,7 +90,7 @@ class FrontEndNode:
     _deadline: float | None = None
     _level: Level | None = None
 
-    def options(self, *, deadline: Duration | None = None, level: Level | None = None) -> "FrontEndNode":
+    def options(self, *, deadline: Duration | None = None, level: Level | None = None) -> FrontEndNode:
         """Return a view whose `call` has this deadline, or this level, in place of the URL's parameter.
 
         Use this if the other system's API writes `timeout` or `level` in its own way.
@@ -138,7 +138,7 @@ class FrontEndNode:
         return None if await is_beyond_log(machine, start) else start
 
     async def stream(
-        self, prefix: str, events: AsyncGenerator[tuple[str, object, str], None]
+        self, prefix: str, events: AsyncGenerator[tuple[str, object, str]]
     ) -> web.StreamResponse:
         """Respond with server-sent events, as long as the caller may read the events with this key prefix.
 
@@ -152,7 +152,7 @@ class FrontEndNode:
                 b"event: %b\ndata: %b\n" % (name.encode(), data) if name else b""
             ) + b"id: %b\n\n" % position.encode()
 
-        async def chunks() -> AsyncGenerator[bytes, None]:
+        async def chunks() -> AsyncGenerator[bytes]:
             try:
                 async for event in events:
                     yield await thread_if_large(approximate_size(event), partial(encode, *event))
@@ -367,7 +367,7 @@ def _load(kind: type[StateMachine]) -> _Handlers:
             break
         try:
             front_end: FrontEnd | Sequence[FrontEndRoute] = resolve_name(name)
-        except (ImportError, AttributeError, ValueError):
+        except ImportError, AttributeError, ValueError:
             if has_function:  # the front end of a base class, which a subclass has replaced
                 continue
             raise

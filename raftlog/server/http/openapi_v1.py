@@ -249,7 +249,7 @@ def _errors(declared: Iterable[type[MachineError]], components: Components, *, i
     for error in dict.fromkeys((*declared, *subclasses_of(declared))):
         try:
             schemas.append(_declared_error(error, components))
-        except (TypeError, NameError):  # a subclass that no node could send
+        except TypeError, NameError:  # a subclass that no node could send
             continue
     if schemas:
         description = "The state machine raised a declared error, and nothing was changed."

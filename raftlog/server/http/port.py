@@ -115,7 +115,7 @@ class HttpPort:
                 if self._bound is None
                 else listen(sock=self._bound)
             )
-        except (OSError, UnicodeError):  # UnicodeError: a malformed host name
+        except OSError, UnicodeError:  # UnicodeError: a malformed host name
             await self._runner.cleanup()
             raise CannotListen(http_bind_error_message(self._listen)) from None
         self.address = Address(self._listen.host, self._server.sockets[0].getsockname()[1])
@@ -251,7 +251,7 @@ class SurplusConnection(asyncio.Protocol):
     `/livez` still succeeds, or an orchestrator would restart a node that merely has many clients.
     """
 
-    def __init__(self, reason: str, others: "set[SurplusConnection]") -> None:
+    def __init__(self, reason: str, others: set[SurplusConnection]) -> None:
         """Create the protocol. If the port has too many `others`, the connection is closed unanswered."""
         self._reason = reason
         self._others = others

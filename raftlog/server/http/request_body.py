@@ -102,8 +102,8 @@ class _FlowControl(BaseProtocol):
         self.has_room.set()
 
 
-def _inflate(is_gzip: bool) -> Callable[[StreamReader], AsyncGenerator[bytes, None]]:
-    async def pieces(body: StreamReader) -> AsyncGenerator[bytes, None]:
+def _inflate(is_gzip: bool) -> Callable[[StreamReader], AsyncGenerator[bytes]]:
+    async def pieces(body: StreamReader) -> AsyncGenerator[bytes]:
         stream = None
         async for data in body.iter_chunked(_PIECE_BYTES):
             piece = b""
@@ -123,7 +123,7 @@ def _inflate(is_gzip: bool) -> Callable[[StreamReader], AsyncGenerator[bytes, No
     return pieces
 
 
-async def _zstd(body: StreamReader) -> AsyncGenerator[bytes, None]:
+async def _zstd(body: StreamReader) -> AsyncGenerator[bytes]:
     decompressor, frame = zstandard.ZstdDecompressor(max_window_size=_MAX_ZSTD_WINDOW), None
     async for data in body.iter_chunked(_ZSTD_INPUT_BYTES):
         while data:
@@ -135,7 +135,7 @@ async def _zstd(body: StreamReader) -> AsyncGenerator[bytes, None]:
         raise EOFError("the stream has no end")
 
 
-async def _brotli(body: StreamReader) -> AsyncGenerator[bytes, None]:
+async def _brotli(body: StreamReader) -> AsyncGenerator[bytes]:
     encoded, decoded = bytearray(), bytearray(MAX_BODY_BYTES)
     async for data in body.iter_any():
         encoded += data

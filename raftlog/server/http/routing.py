@@ -122,7 +122,7 @@ class HttpRefused(Portable, Exception):
         self.headers = headers or {}
 
     @classmethod
-    def of(cls, failure: CallFailure) -> "HttpRefused":
+    def of(cls, failure: CallFailure) -> HttpRefused:
         """Return the response for a call that has no result."""
         return cls(_STATUSES[failure.kind], str(failure), fields=failure.fields, applied=failure.applied)
 

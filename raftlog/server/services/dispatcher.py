@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import chain
 from operator import itemgetter
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 import msgspec
 
@@ -61,7 +61,6 @@ _MAX_SEAL_POLLS = 600
 """Limits how long a call waits for a sealed group, if its caller does not give up first."""
 _MAX_ADAPTATIONS = 4
 """How often a call is rewritten: for an alias, for its arguments, and again if the code changes meanwhile."""
-C = TypeVar("C", Command, Query)
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
@@ -424,7 +423,7 @@ class Dispatcher:
             caller.has_left = True
 
 
-async def run_adapted(
+async def run_adapted[C: (Command, Query)](
     send: Callable[[C, bytes], Awaitable[Response]], call: C, method: Call | None
 ) -> Response:
     """Send a call with the signature of its `method`, and rewrite the call if the class in force has another."""
@@ -439,7 +438,7 @@ async def run_adapted(
     return response
 
 
-def _resolve(future: "asyncio.Future[Result]", result: Result) -> None:
+def _resolve(future: asyncio.Future[Result], result: Result) -> None:
     if not future.done():
         future.set_result(result)
 

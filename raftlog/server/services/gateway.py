@@ -169,7 +169,7 @@ class Gateway:
                 raise
             self._on_error(error)
 
-    async def _serve(self, stream: "_HolderStream", address: str) -> None:
+    async def _serve(self, stream: _HolderStream, address: str) -> None:
         try:
             await stream.run(await self._dial(address))
         except* (LinkBroken, BadFrame, TimeoutError) as errors:

@@ -6,7 +6,7 @@ force, and is not due if a deployment has removed the field.
 
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec import Raw
@@ -20,11 +20,10 @@ from raftlog.server.services.failures import CallFailure, FailureKind
 from raftlog.server.services.routing import RunningMachine
 from raftlog.util.event_loop import thread_if_large
 
-T = TypeVar("T")
 _split = msgspec.json.Decoder(dict[str, Raw] | list[Raw]).decode
 
 
-async def read_json(
+async def read_json[T](
     node: Node, machine: RunningMachine, call: Call, content: bytes, read: Callable[[bytes], T]
 ) -> T:
     """Return `read(content)`, or else what `read` returns without the fields that deployments have removed.
@@ -77,7 +76,7 @@ def _without(removed: Collection[str], content: bytes, layouts: Sequence[Layout]
         return content
     try:
         value = _split(content)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return content
     kept = dict[Any, Raw]()
     for key, item in value.items() if isinstance(value, dict) else enumerate(value):

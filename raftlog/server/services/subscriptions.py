@@ -345,7 +345,7 @@ class _Stream:
                 for task in subtasks:
                     task.cancel()
         except* BadFrame as errors:
-            violation = errors.exceptions[0]  # before Python 3.11.4, raising here would wrap it in a group
+            violation = errors.exceptions[0]
         if violation is not None:
             try:
                 raise violation
@@ -549,7 +549,7 @@ async def _relay(stream: _Stream, gateway: Forwarder, group: GroupId) -> None:
     await stream.run(pass_frames(), stream.wait_for_close())
 
 
-async def _frames_from(link: Link, request: SubscribeFrame) -> AsyncGenerator[bytes, None]:
+async def _frames_from(link: Link, request: SubscribeFrame) -> AsyncGenerator[bytes]:
     try:
         await link.send(encode_subscribe_frame(request))
         while (frame := await link.receive()) is not None:

@@ -71,7 +71,7 @@ class Share(NamedTuple):
     nodes: int
 
     @classmethod
-    def of(cls, node: int, nodes: int) -> "Share":
+    def of(cls, node: int, nodes: int) -> Share:
         """Return the share of the node with this id."""
         return cls(node % nodes + 1, nodes)
 

@@ -347,7 +347,7 @@ class BatchBody:
         self.count += 1
         return start
 
-    def append_body(self, other: "BatchBody") -> int:
+    def append_body(self, other: BatchBody) -> int:
         """Append all records of `other` and return the offset at which they start."""
         start = self.length
         self.pieces += other.pieces

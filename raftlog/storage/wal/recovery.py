@@ -148,7 +148,7 @@ async def _read(
     on_read: OnRead | None = None,
     *,
     to_damage: bool = False,
-) -> "BatchReader":
+) -> BatchReader:
     """Replay a log's segments. With `to_damage`, stop as soon as the log is known to be damaged."""
     links = await linked_segments(disk, first=first)
     if not links:
@@ -507,7 +507,7 @@ class BatchReader:
                     self._first_index_after_gap[entry.group] = min(
                         entry.index, self._first_index_after_gap.get(entry.group, entry.index)
                     )
-        except (ValueError, StorageRefused, struct.error):
+        except ValueError, StorageRefused, struct.error:
             return  # this only costs a detail of the error message
 
     def _affected(self) -> str:

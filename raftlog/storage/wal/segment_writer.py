@@ -48,7 +48,7 @@ class SegmentWriter:
     - a segment always has room for its closing batch.
     """
 
-    def __init__(self, disk: Disk, examined: ExaminedLog, next_segment: "NextSegment") -> None:
+    def __init__(self, disk: Disk, examined: ExaminedLog, next_segment: NextSegment) -> None:
         """Continue the log at the end that recovery found."""
         self._disk = disk
         self._groups = examined.groups

@@ -118,7 +118,7 @@ class Wal:
         part_size: int = PART_SIZE,
         repair: bool = False,
         on_read: OnRead | None = None,
-    ) -> "Wal":
+    ) -> Wal:
         """Recover and open the log. A torn tail is cut off, and damage is either reported or repaired.
 
         Args:

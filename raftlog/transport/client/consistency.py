@@ -43,17 +43,17 @@ class Level(msgspec.Struct, frozen=True):
     bound: int | None = 0
     """A log index for `AT_LEAST`, or microseconds for `BOUNDED`. If None, the client fills in its latest index."""
 
-    LINEARIZABLE: ClassVar["Level"]
+    LINEARIZABLE: ClassVar[Level]
     """The read reflects every command that completed before the query was sent. Does not depend on clocks."""
-    LEASE: ClassVar["Level"]
+    LEASE: ClassVar[Level]
     """The read is linearizable if clocks run at about the same speed, and usually needs no round trip to a quorum."""
-    OWN_WRITES: ClassVar["Level"]
+    OWN_WRITES: ClassVar[Level]
     """The read reflects this client's own writes and everything that this client has read before."""
-    LOCAL: ClassVar["Level"]
+    LOCAL: ClassVar[Level]
     """The read reflects whatever the queried node has applied, which may be arbitrarily stale."""
 
     @staticmethod
-    def at_least(index: int) -> "Level":
+    def at_least(index: int) -> Level:
         """Return a level whose reads reflect the log at least up to `index`.
 
         Example:
@@ -64,7 +64,7 @@ class Level(msgspec.Struct, frozen=True):
         return Level(LevelKind.AT_LEAST, index)
 
     @staticmethod
-    def bounded(seconds: Duration) -> "Level":
+    def bounded(seconds: Duration) -> Level:
         """Return a level that allows reads to be stale by up to this duration.
 
         A read reflects every command that completed longer than that before the query arrived. The node contacts the
@@ -76,7 +76,7 @@ class Level(msgspec.Struct, frozen=True):
         return Level(LevelKind.BOUNDED, round(seconds * 1_000_000))
 
     @staticmethod
-    def parse(text: str) -> "Level":
+    def parse(text: str) -> Level:
         """Parse the text form of a level, such as `bounded:500ms`.
 
         Raises:
@@ -93,7 +93,7 @@ class Level(msgspec.Struct, frozen=True):
                     return _NAMED[name]
                 case _:
                     pass
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             pass
         raise ValueError(
             f"there is no level {text!r}: write {', '.join(_NAMED)}, at-least:INDEX or bounded:SECONDS"

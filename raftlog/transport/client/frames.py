@@ -7,7 +7,7 @@ A stream of calls carries `ClientFrame`s to the node and `NodeFrame`s back. An e
 from collections.abc import Sequence
 from enum import IntEnum
 from functools import partial
-from typing import Annotated, TypeAlias, TypeVar
+from typing import Annotated, TypeAlias
 
 import msgspec
 
@@ -18,8 +18,6 @@ from raftlog.machine.event import BEGINNING, Emitted, Position
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.pb import client_pb2 as pb
 from raftlog.transport.struct_codec import BadFrame, StructCodec, parse
-
-T = TypeVar("T")
 
 PROTOCOL_VERSION = 1
 MAX_FRAME_CALLS = 8_192
@@ -174,7 +172,7 @@ def count_rows(rows: bytes) -> int:
     return int.from_bytes(rows[1:3] if rows[0] == 0xDC else rows[1:5] if rows[0] == 0xDD else b"")
 
 
-def decode_rows(decoder: msgspec.msgpack.Decoder[list[T]], rows: bytes) -> list[T]:
+def decode_rows[T](decoder: msgspec.msgpack.Decoder[list[T]], rows: bytes) -> list[T]:
     """Decode a MessagePack array from a frame. Empty bytes decode as no rows.
 
     Raises:
@@ -249,11 +247,11 @@ def decode_report_frame(frame: bytes) -> Report | None:
     return _decode_optional(_reports, len(frame), parse(pb.NodeFrame, frame).report)
 
 
-def _decode_optional(decoder: msgspec.msgpack.Decoder[T], max_bytes: int, encoded: bytes) -> T | None:
+def _decode_optional[T](decoder: msgspec.msgpack.Decoder[T], max_bytes: int, encoded: bytes) -> T | None:
     """Decode a field that only saves time, so that an absent, malformed or oversized value can be ignored."""
     try:
         return decoder.decode(encoded) if 0 < len(encoded) <= max_bytes else None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

@@ -108,7 +108,7 @@ class GrpcDialer:
             raise
         return link, stream
 
-    async def _open_stream(self, address: str, purpose: Purpose) -> "tuple[DialedLink, str]":
+    async def _open_stream(self, address: str, purpose: Purpose) -> tuple[DialedLink, str]:
         """Open a gRPC stream, and return the stream with the node's offer of a direct connection, if any."""
         channel = open_channel(address, self._tls, self._limits, is_watched=True)
         method = SERVICE + purpose.value
@@ -137,7 +137,7 @@ class GrpcDialer:
             raise _link_error(
                 await call.code(), f"no connection to {address}: {await end_reason(error, call)}"
             ) from None
-        except (LinkBroken, asyncio.CancelledError):
+        except LinkBroken, asyncio.CancelledError:
             await link.abandon()
             raise
         self._forget_ended_links()

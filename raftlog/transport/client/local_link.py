@@ -42,7 +42,7 @@ class LocalLink:
         self._outgoing = outgoing
 
     @staticmethod
-    def pair() -> "tuple[LocalLink, LocalLink]":
+    def pair() -> tuple[LocalLink, LocalLink]:
         """Create a link and return its two ends."""
         there, back = _Direction(), _Direction()
         return LocalLink(back, there), LocalLink(there, back)
@@ -112,7 +112,7 @@ class LocalDialer:
     async def _serve_link(self, link: LocalLink, purpose: Purpose) -> None:
         try:
             await self._serve(link, purpose)
-        except (LinkBroken, BadFrame):
+        except LinkBroken, BadFrame:
             pass  # the client sees that the link is over
         finally:
             await link.close()

@@ -44,7 +44,7 @@ class OptionalTlsDialer:
             plaintext_reason = str(error)
         try:
             return await self._try(self._tls_dialer(), address, purpose)
-        except (LinkDenied, LinkFull):
+        except LinkDenied, LinkFull:
             raise
         except (LinkBroken, BadTlsFiles) as error:
             if (reason := str(error)) == plaintext_reason:
@@ -77,7 +77,7 @@ class OptionalTlsDialer:
     async def _try(self, dialer: Dialer, address: str, purpose: Purpose) -> Link:
         try:
             link = await dialer.dial(address, purpose)
-        except (LinkDenied, LinkFull):
+        except LinkDenied, LinkFull:
             self._choose(dialer)
             raise
         self._choose(dialer)

@@ -51,7 +51,7 @@ class MessageStream:
         self._writer = writer
 
     @classmethod
-    async def open(cls, end: _socket.socket) -> "MessageStream":
+    async def open(cls, end: _socket.socket) -> MessageStream:
         """Wrap a connected socket and take ownership of it."""
         return cls(*await asyncio.open_unix_connection(sock=end))
 
@@ -65,7 +65,7 @@ class MessageStream:
         try:
             kind, length = _HEADER.unpack(await self._reader.readexactly(_HEADER.size))
             return MessageKind(kind), await self._reader.readexactly(length)
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             return MessageKind.BROKEN, RELAY_GONE.encode()
 
     def close(self) -> None:

@@ -5,7 +5,7 @@ A frame holds one message. A packet is one write to a stream, and holds either a
 
 import re
 from collections.abc import Sequence
-from typing import Any, TypeVar, get_args
+from typing import Any, get_args
 
 import msgspec
 from google.protobuf.message import Message as Protobuf
@@ -24,8 +24,6 @@ from raftlog.transport.peer.bulk import MAX_PIECE, EventsWanted, ManifestWanted,
 from raftlog.transport.peer.handshake import Hello, Welcome
 from raftlog.transport.peer.port import Forward, ForwardReply, Frame, Pulses
 from raftlog.transport.struct_codec import BadFrame, StructCodec, parse
-
-T = TypeVar("T")
 
 _LANES = {pb.LANE_URGENT: Lane.URGENT, pb.LANE_BULK: Lane.BULK}
 _LANE_NUMBERS = {lane: number for number, lane in _LANES.items()}
@@ -163,7 +161,7 @@ def decode_frame(frame: bytes) -> Frame:
             raise BadFrame(f"a frame of an unknown kind{_describe_unknown_fields(parsed)}")
 
 
-def _unpack(encoded: bytes, kind: type[T], what: str) -> T:
+def _unpack[T](encoded: bytes, kind: type[T], what: str) -> T:
     try:
         return msgspec.msgpack.decode(encoded, type=kind)
     except (ValueError, RecursionError) as error:

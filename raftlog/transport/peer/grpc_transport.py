@@ -203,7 +203,7 @@ class GrpcTransport:
             task.add_done_callback(self._stopping.discard)
         self._reporter.forget(peer)
 
-    def _dial(self, peer: NodeId, address: str) -> "_Peer":
+    def _dial(self, peer: NodeId, address: str) -> _Peer:
         senders = {
             lane: Sender(
                 peer=peer,
@@ -236,7 +236,7 @@ class GrpcTransport:
 class _Peer:
     """The two senders to one peer, and their tasks."""
 
-    def __init__(self, address: str, senders: "dict[Lane, Sender]", group: asyncio.TaskGroup) -> None:
+    def __init__(self, address: str, senders: dict[Lane, Sender], group: asyncio.TaskGroup) -> None:
         self.address = address
         self.senders = senders
         self.tasks = [

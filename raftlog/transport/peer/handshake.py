@@ -37,7 +37,7 @@ class ProtocolRange(msgspec.Struct, frozen=True):
     latest: int = PROTOCOL_VERSION
     oldest: int = OLDEST_PROTOCOL
 
-    def latest_common(self, other: "ProtocolRange") -> int | None:
+    def latest_common(self, other: ProtocolRange) -> int | None:
         """Return the newest version in both ranges, or None if the ranges do not overlap."""
         latest = min(self.latest, other.latest)
         return latest if latest >= max(self.oldest, other.oldest) else None

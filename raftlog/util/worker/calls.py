@@ -14,14 +14,13 @@ Example:
 from collections.abc import Callable
 from functools import cache, reduce
 from operator import or_
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
+from typing import Any, Concatenate, ParamSpec, Self, cast
 
 import msgspec
 
 from raftlog.util.annotations import hints_of
 
 P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class Response(msgspec.Struct, frozen=True):
@@ -35,7 +34,7 @@ class Response(msgspec.Struct, frozen=True):
         return cls(msgspec.Raw(msgspec.msgpack.encode(value)), **fields)
 
 
-class Call(Generic[T]):
+class Call[T]:
     """A public method with all its arguments."""
 
     def __init__(self, method: Callable[Concatenate[Any, P], T], *args: P.args, **kwargs: P.kwargs) -> None:

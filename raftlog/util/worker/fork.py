@@ -24,10 +24,10 @@ T = TypeVar("T")
 
 _WALL_CLOCK_FACTOR = 10
 
-_running: "set[Fork]" = set()
+_running: set[Fork] = set()
 
 
-def run_in_fork(work: Callable[[], T], answer: type[T], seconds: float) -> T | None:
+def run_in_fork[T](work: Callable[[], T], answer: type[T], seconds: float) -> T | None:
     """Return the result of calling `work` in a fork, or None if the fork dies or exceeds its time limit.
 
     The limit is `seconds` of processor time, so other busy processes do not use it up. A fork that blocks is killed

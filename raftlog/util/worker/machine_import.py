@@ -66,7 +66,7 @@ def describe_machine(make: Callable[[], object]) -> Importable:
         raise NotImportable(f"{name} is defined inside a function")
     try:
         imported = _find(sys.modules[module], path)
-    except (KeyError, AttributeError):
+    except KeyError, AttributeError:
         imported = None
     if imported is not factory:
         raise NotImportable(f"importing {name} returns a different object")
@@ -185,6 +185,6 @@ def _is_plain(arguments: tuple[Any, ...], named: dict[str, Any]) -> bool:
     """Return whether the arguments survive a MessagePack round trip unchanged."""
     try:
         decoded = msgspec.msgpack.decode(msgspec.msgpack.encode([arguments, named]))
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return False
     return bool(decoded == [list(arguments), named])

@@ -243,7 +243,7 @@ def write_frame(stream: BinaryIO, value: object) -> None:
     stream.write(body)
 
 
-def read_frame(stream: BinaryIO, type: type[T]) -> T | None:
+def read_frame[T](stream: BinaryIO, type: type[T]) -> T | None:
     """Read and decode the next message. Return None at the end of the stream, even in the middle of a message."""
     head = stream.read(_LENGTH.size)
     if len(head) < _LENGTH.size:

@@ -337,7 +337,7 @@ class _JsonStream:
                     error.msg.startswith("Unterminated") or not self._text.startswith(("}", "]"), error.pos)
                 )
                 raise self._syntax_error(error.msg.removesuffix(" at").lower(), is_cut=is_cut) from None
-            except (RecursionError, ValueError):
+            except RecursionError, ValueError:
                 raise self.error(f"this is not an export: {_EXPECTED}") from None
             # A number may continue in the next chunk.
             if not isinstance(value, int | float) or end < len(self._text) - 2 or not self._read_more():

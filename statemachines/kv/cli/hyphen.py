@@ -31,7 +31,7 @@ def means_input(key: bytes) -> bool:
         if not (position := os.lseek(descriptor, 0, os.SEEK_CUR)):
             return True
         consumed = os.pread(descriptor, min(position, _LOOK_BACK), max(position - _LOOK_BACK, 0))
-    except (OSError, AttributeError):  # standard input is closed
+    except OSError, AttributeError:  # standard input is closed
         return False
     # The caller has read a part of the file. In a loop, the last line of that part has supplied the arguments.
     line = re.split(rb"[\n\0]", consumed.rstrip(b"\r\n\0"))[-1]

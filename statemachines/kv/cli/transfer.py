@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby
 from operator import attrgetter
-from typing import BinaryIO, Generic, TypeVar, cast
+from typing import BinaryIO, cast
 
 import msgspec
 
@@ -31,8 +31,6 @@ from statemachines.kv import MAX_KEY, BulkDeleted, Entry, Item, KeyValue, Put
 from statemachines.kv.cli.export_file import BadFile, Record
 from statemachines.kv.follower import Follower, KeyEvent, ScanAgain, is_deleted_by
 
-T = TypeVar("T")
-
 MAX_IMPORT_KEYS = 20_000_000
 MAX_IMPORT_BYTES = 8 << 30
 """The max size of the keys and values of one import. This is etcd's largest recommended quota."""
@@ -49,7 +47,7 @@ class ExportFailed(Portable, Exception):
     """The state of one instant could not be read. The message names the cause."""
 
 
-class _Spool(Generic[T]):
+class _Spool[T]:
     """A sequence of batches in a temporary file, which other spools may share."""
 
     def __init__(self, file: BinaryIO, kind: type[T]) -> None:
@@ -103,7 +101,7 @@ class StoreExport:
                 await self._read_shards(client, shards, report)
                 if not await is_split():
                     return
-        except (ExportFailed, SubscriptionRefused, CallFailed):
+        except ExportFailed, SubscriptionRefused, CallFailed:
             if not await is_split():
                 raise
         # The events of a named shard end at its split. Those of the whole store continue, so read all shards at once.

@@ -98,7 +98,7 @@ LIMITS = {
 """The limits that `Connection.getlimit` reports. Every node accepts a statement that stays within them."""
 
 
-def connect(database: Target, *args: Any, **kwargs: Any) -> "Connection":
+def connect(database: Target, *args: Any, **kwargs: Any) -> Connection:
     """Open a connection to a cluster, like `sqlite3.connect`. `Connection` describes the arguments.
 
     Example:
@@ -115,7 +115,7 @@ def connect(database: Target, *args: Any, **kwargs: Any) -> "Connection":
 def _unsupported(name: str, advice: str) -> Callable[..., NoReturn]:
     """Return a method of `sqlite3.Connection` that cannot work on a cluster, and says what to do instead."""
 
-    def method(self: "Connection", *_: Any, **__: Any) -> NoReturn:
+    def method(self: Connection, *_: Any, **__: Any) -> NoReturn:
         raise sqlite3.NotSupportedError(f"{name}() is not supported on a cluster: {advice}")
 
     return method
@@ -600,7 +600,7 @@ class Connection:
             copy.execute(statement)
         return copy
 
-    def _run_many(self, sql: str, rows: list[Parameters], kind: "StatementInfo") -> StepAnswer:
+    def _run_many(self, sql: str, rows: list[Parameters], kind: StatementInfo) -> StepAnswer:
         """Run the last row separately, because `changes()` and `last_insert_rowid()` report on that row alone."""
         earlier_changes = self._run_and_count(Step(sql, rows=rows[:-1]), kind).changes if len(rows) > 1 else 0
         answer = self._run_and_count(Step(sql, rows[-1]), kind)
@@ -610,7 +610,7 @@ class Connection:
         answer.changes += earlier_changes
         return answer
 
-    def _run_and_count(self, step: Step, kind: "StatementInfo") -> StepAnswer:
+    def _run_and_count(self, step: Step, kind: StatementInfo) -> StepAnswer:
         """Run a statement, and update what `changes()`, `total_changes` and `lastrowid` report."""
         self._ended_in_doubt = False
         if self._trace is not None:
@@ -648,7 +648,7 @@ class Connection:
             expressions["changes"] = f"{self._changes} + 0"
         return expressions
 
-    def _count(self, step: Step, kind: "StatementInfo", answer: StepAnswer) -> None:
+    def _count(self, step: Step, kind: StatementInfo, answer: StepAnswer) -> None:
         """Update the counters after a statement that changes rows."""
         if kind.changes_rows_after_with and (transaction := self._transaction) is not None:
             self._set_counters(transaction.fetch_counters())
@@ -669,7 +669,7 @@ class Connection:
         changes, last_id = cast(list[int], counters.rows[0])
         self._changes, self.last_id = changes, last_id or self.last_id
 
-    def _run(self, step: Step, kind: "StatementInfo") -> StepAnswer:
+    def _run(self, step: Step, kind: StatementInfo) -> StepAnswer:
         """Handle one statement locally, in autocommit mode, or in the open transaction."""
         empty_result = StepAnswer(None, [], -1, 0)
         # Statements that need no node.

@@ -1,13 +1,11 @@
 """Converts cluster errors to the exceptions of `sqlite3`, so that existing handlers keep working."""
 
 import sqlite3
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 from raftlog import BadCommand, CallError, CallFailed, CallForbidden, MachineFault
 from statemachines.sql.errors import HEADER_PRAGMA_REJECTED, LOCKED, Locked
 from statemachines.sql.transaction_steps import Failure
-
-E = TypeVar("E", bound=sqlite3.Error)
 
 
 class Conflict(sqlite3.OperationalError):
@@ -53,7 +51,7 @@ def raise_failure(failure: Failure) -> NoReturn:
     raise error
 
 
-def add_code(error: E) -> E:
+def add_code[E: sqlite3.Error](error: E) -> E:
     """Set `sqlite_errorcode` and `sqlite_errorname` on an error that lacks them, and return the error."""
     if not hasattr(error, "sqlite_errorcode"):
         if isinstance(error, sqlite3.IntegrityError):  # only foreign keys are checked at the commit

@@ -3,11 +3,9 @@
 import time
 from collections.abc import Callable
 from random import SystemRandom
-from typing import Any, TypeVar
+from typing import Any
 
 from statemachines.sql.dbapi.errors import Conflict
-
-T = TypeVar("T")
 
 _INITIAL_BACKOFF = 0.005
 _MAX_BACKOFF = 0.5
@@ -15,7 +13,7 @@ _RANDOM = SystemRandom()
 """Without a state that forked workers would share: equal pauses would make them conflict again."""
 
 
-def run_transaction(begin: Callable[[], Any], work: Callable[[Any], T], *, attempts: int = 20) -> T:
+def run_transaction[T](begin: Callable[[], Any], work: Callable[[Any], T], *, attempts: int = 20) -> T:
     """Call `work(session)` inside `with begin() as session:`, and retry the whole block after a `Conflict`.
 
     `work` may run several times, so it should have no side effects outside the database.

@@ -30,12 +30,12 @@ to reconnect.
 class Cursor(dbapi.Cursor):
     """A cursor that accepts Django's placeholders, `%s` and `%(name)s`."""
 
-    def execute(self, sql: str, parameters: Any = None, /) -> "Cursor":
+    def execute(self, sql: str, parameters: Any = None, /) -> Cursor:
         if parameters is None:
             return super().execute(sql)
         return super().execute(self._convert(sql, parameters), parameters)
 
-    def executemany(self, sql: str, parameters: Iterable[Any], /) -> "Cursor":
+    def executemany(self, sql: str, parameters: Iterable[Any], /) -> Cursor:
         rows = iter(parameters)
         first = next(rows, None)
         if first is None:

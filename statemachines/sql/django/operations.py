@@ -62,5 +62,5 @@ def _read(zone: str) -> bytes:
             return file.read_bytes()
     try:
         return resources.files("tzdata").joinpath("zoneinfo", zone).read_bytes()
-    except (ImportError, OSError):
+    except ImportError, OSError:
         raise ZoneInfoNotFoundError(f"No time zone found with key {zone}") from None

@@ -228,7 +228,7 @@ class RecordRequests:
                 reads = await self._read_log(
                     log, [parts[at] for at in places], max_bytes, committed=committed
                 )
-            except (CallError, TopicsError):  # clients look for the leader then
+            except CallError, TopicsError:  # clients look for the leader then
                 continue
             for at, read in zip(places, reads, strict=True):
                 results[at] = read
@@ -335,7 +335,7 @@ class KeyCheck:
             return False
         try:
             return not all_have_keys(decompress(Batch.read(data).codec, data[HEADER_BYTES:]))
-        except (Unreadable, NoCodec):  # `_prepare` has reported this batch
+        except Unreadable, NoCodec:  # `_prepare` has reported this batch
             return False
 
 

@@ -2,13 +2,11 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TypeVar
 
 from raftlog import CallError, CallFailed, CallForbidden, CallUnknown, MachineError
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.kafka.schema import Message
 
-_Item = TypeVar("_Item")
 _MAX_CONCURRENT = 500
 _MAX_REASON_LENGTH = 2000
 """The maximum length of an error message. A message that quotes a request could overflow a Kafka string."""
@@ -74,9 +72,9 @@ async def by_partition_concurrently(
     return await by_partition(topics, next_result)
 
 
-async def handle_concurrently(
-    items: Sequence[_Item],
-    handle: Callable[[_Item], Awaitable[Message | None]],
+async def handle_concurrently[Item](
+    items: Sequence[Item],
+    handle: Callable[[Item], Awaitable[Message | None]],
     *,
     failed: Code = Code.REQUEST_TIMED_OUT,
 ) -> list[Message]:

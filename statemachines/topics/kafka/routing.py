@@ -92,7 +92,7 @@ class Routing:
         if self._caught_up.get(log) != term:
             try:
                 await self.catch_up(log)
-            except (CallFailed, TopicsError):
+            except CallFailed, TopicsError:
                 return False
             self._caught_up[log] = term
         return True

@@ -58,7 +58,7 @@ class TopicList:
                 await self._node.call(self._log, Topics.create, name, self.default_partitions, {})
             except CallForbidden:
                 pass  # the topic stays unknown, so a consumer waits until a producer creates it
-            except (CallFailed, CallUnknown):
+            except CallFailed, CallUnknown:
                 answers[name] = Code.LEADER_NOT_AVAILABLE
             except MachineError as error:
                 if (code := code_of(error)) is not Code.TOPIC_ALREADY_EXISTS:

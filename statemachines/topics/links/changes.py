@@ -162,7 +162,7 @@ def _parse_key(key: bytes | None, columns: Container[str]) -> tuple[bytes | None
     """Return a key without the schema around a single value, and its fields if it is a JSON object."""
     try:
         payload, schema = _unwrap(key, columns) if key and key.startswith(b"{") else (None, None)
-    except (ValueError, ArithmeticError, RecursionError):
+    except ValueError, ArithmeticError, RecursionError:
         return key, None
     if isinstance(payload, dict):
         return key, _decode_row(payload, field_schemas(schema))

@@ -12,7 +12,7 @@ machine.
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any, BinaryIO, TypeVar
+from typing import Any, BinaryIO
 
 import click
 import msgspec
@@ -33,14 +33,13 @@ from statemachines.topics.link_state import KEEP_MS, EventsLink, FillLink, Link,
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Part
 
-F = TypeVar("F", bound=Callable[..., Any])
 _COLUMNS = ("connector", "from", "to", "state", "lag", "delivered", "rejected")
 _NOT_RUN = (
     "no node has started the connector: connectors run on the leader of the topics, which needs --front-end"
 )
 
 
-def _link_options(function: F) -> F:
+def _link_options[F: Callable[..., Any]](function: F) -> F:
     name = click.option(
         "--name", help="Name of the connector.  [default: derived from its source and target]"
     )

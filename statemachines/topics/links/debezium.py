@@ -147,7 +147,7 @@ def decode_envelope(message: Message) -> Envelope | None:
             envelope = msgspec.convert(without_schema(msgspec.json.decode(value)), Envelope)
         else:
             envelope = _decode(value)
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return None
     return envelope if envelope.source.connector == CONNECTOR else None
 

@@ -314,7 +314,7 @@ def _is_keyless(change: Change) -> bool:
 def _scalar_key(key: bytes, affinity: str) -> object:
     try:
         return _decode(key) if affinity in ("integer", "real") else key.decode()
-    except (ValueError, ArithmeticError, RecursionError):
+    except ValueError, ArithmeticError, RecursionError:
         if affinity:
             raise RecordRejected(f"its key is no {affinity}") from None
         return Blob(key)
@@ -361,7 +361,7 @@ def _as_decimal(value: object, column: Column, affinity: str) -> object:
             return value
     try:
         return parse_decimal(text)
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         raise RecordRejected(f"{column.name} has a number that is out of range") from None
 
 

@@ -270,7 +270,7 @@ class Watcher(ABC):
             applied = self._end.applied
             try:
                 self._wake(await self._changed_links())
-            except (CallError, MachineError, TimeoutError):
+            except CallError, MachineError, TimeoutError:
                 self._wake(None)  # each worker runs into the error too, and reports it
                 await asyncio.sleep(_RETRY_SECONDS)
             else:

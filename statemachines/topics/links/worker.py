@@ -9,7 +9,7 @@ from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
-from typing import Any, Generic, ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 import msgspec
 
@@ -30,8 +30,6 @@ from statemachines.topics.settings import OLD_MAX_BATCH_BYTES
 
 P = ParamSpec("P")
 R = TypeVar("R")
-L = TypeVar("L", bound=Link)
-C = TypeVar("C", bound=msgspec.Struct)
 
 CALL_SECONDS = 60.0
 """The timeout of a call to a state machine. After a timeout, the worker is restarted."""
@@ -78,7 +76,7 @@ class LinkEnd:
             await self.node.wait_for_change(0)
 
 
-class Worker(ABC, Generic[L, C]):
+class Worker[L: Link, C: msgspec.Struct](ABC):
     """Runs a link from its stored position until an error occurs. The runner then starts a new worker.
 
     Invariant: `cursor` is the position that `Topics` has stored, or a position up to which nothing is left to
@@ -184,7 +182,7 @@ class Worker(ABC, Generic[L, C]):
             start = after if after > start else end
 
 
-class RecordBuffer(Generic[C]):
+class RecordBuffer[C: msgspec.Struct]:
     """Buffers a worker's records, so that they are appended in as few commands as the size limit allows."""
 
     def __init__(self, worker: Worker[Any, C]) -> None:
@@ -210,6 +208,6 @@ class RecordBuffer(Generic[C]):
         self._messages, self._size = [], 0
 
 
-def decode_cursor(kind: type[C], stored: bytes) -> C:
+def decode_cursor[C: msgspec.Struct](kind: type[C], stored: bytes) -> C:
     """Decode a stored cursor. Empty bytes give the initial cursor."""
     return msgspec.msgpack.decode(stored, type=kind) if stored else kind()

@@ -131,8 +131,8 @@ def test_the_image_contains_the_package_and_runs_without_privileges() -> None:
     assert all((ROOT / name).exists() for name in wanted)
     user = re.findall(r"^USER (\S+)$", DOCKERFILE, re.MULTILINE)
     assert user == ["raftlog"]
-    assert COMPOSE["services"]["n1"]["build"]["args"]["BASE"] == "python:3.11-slim"
-    assert "ARG BASE=python:3.11-slim" in DOCKERFILE
+    assert COMPOSE["services"]["n1"]["build"]["args"]["BASE"] == "python:3.15-slim"
+    assert "ARG BASE=python:3.15-slim" in DOCKERFILE
     assert not re.search(r"^(VOLUME|ADD|ENV .*INSECURE)", DOCKERFILE, re.MULTILINE)
 
 

@@ -7,12 +7,11 @@ import pytest
 
 from raftlog import MachineRefused
 
-TYPE_STATEMENT = pytest.mark.skipif(sys.version_info < (3, 12), reason="the type statement needs Python 3.12")
 ALIASES = [
     "Json = int | list['Json']",
     "Json = int | list['Other']\nOther = dict[str, 'Json']",
-    pytest.param("type Json = int | list[Json]", marks=TYPE_STATEMENT),
-    pytest.param("type Json = int | list[Other]\ntype Other = dict[str, Json]", marks=TYPE_STATEMENT),
+    "type Json = int | list[Json]",
+    "type Json = int | list[Other]\ntype Other = dict[str, Json]",
 ]
 USES = {
     "parameter 'x' of Notes.add": "class Notes(Machine):\n @command\n def add(self, x: Json) -> None: ...",
@@ -28,4 +27,4 @@ def test_the_message_names_the_cause(alias: str, place: str, monkeypatch: pytest
     module = ModuleType("notes")
     monkeypatch.setitem(sys.modules, "notes", module)
     with pytest.raises(MachineRefused, match=f"{place} uses a type alias that contains itself"):
-        exec(f"from raftlog import Event, Machine, command\n{alias}\n{USES[place]}", vars(module))  # noqa: S102 - 3.11 cannot parse it
+        exec(f"from raftlog import Event, Machine, command\n{alias}\n{USES[place]}", vars(module))  # noqa: S102

@@ -1,10 +1,7 @@
 """How a node runs Python's garbage collector: in short steps that never walk the whole state."""
 
-import asyncio
 import gc
 from collections.abc import Mapping
-
-import pytest
 
 from raftlog.node.gc_tuning import YOUNG_THRESHOLDS, GcTuner
 
@@ -72,18 +69,6 @@ async def test_survivors_are_collected_in_portions() -> None:
         with RecordedCollections() as walks:
             GcTuner.freeze_survivors()
             assert walks.seen == [], "nothing new has grown old"
-
-
-async def test_incremental_collector_is_left_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
-    """That of Python 3.14.0: what is said of a third generation is not heard."""
-    set_threshold = gc.set_threshold
-    monkeypatch.setattr(gc, "set_threshold", lambda *given: set_threshold(*given[:2], 0))
-    before = gc.get_threshold()
-    async with GcTuner():
-        assert gc.get_threshold()[:2] == before[:2]
-        assert gc.get_freeze_count() > 0
-        assert len(asyncio.all_tasks()) == 1
-    set_threshold(*before)
 
 
 async def test_collector_settings_are_restored() -> None:

@@ -65,8 +65,7 @@ async def ship(event: Sold, delivery: Delivery) -> None: ...
 
 @pytest.fixture
 def shop(tmp_path, monkeypatch):
-    future = "" if sys.version_info >= (3, 14) else "from __future__ import annotations"
-    (tmp_path / "lazy_shop.py").write_text(future + SOURCE)
+    (tmp_path / "lazy_shop.py").write_text(SOURCE)
     monkeypatch.syspath_prepend(tmp_path)
     yield load_machine("lazy_shop:Shop")
     del sys.modules["lazy_shop"]

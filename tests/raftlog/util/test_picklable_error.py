@@ -46,7 +46,7 @@ def test_no_exception_needs_its_init_to_be_rebuilt() -> None:
         vars(error).update(dict.fromkeys(names, 7) or {"a field": 7})
         try:
             same(error)
-        except (TypeError, AttributeError, AssertionError):
+        except TypeError, AttributeError, AssertionError:
             lost.append(f"{kind.__module__}.{kind.__name__}")
     assert not lost, "\n".join(lost)
 

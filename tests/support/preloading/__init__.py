@@ -17,7 +17,7 @@ from pathlib import Path
 
 from tests.support.preloading import forking
 
-IS_SUPPORTED = sys.platform == "linux" and sys.version_info[:2] == (3, 11)
+IS_SUPPORTED = sys.platform == "linux" and sys.version_info[:2] == (3, 15)
 """`forking` replaces private methods."""
 _FOLDER_VARIABLE = "TESTS_PRELOADING"
 

@@ -220,7 +220,7 @@ async def send_direct(deployment: Deployment, random: Random) -> int:
                 await wire.send(data)
                 await wire.linger(_RESPONSE_SECONDS)
                 await wire.end(random.choice(ENDINGS))
-        except (grpc.aio.AioRpcError, asyncio.InvalidStateError):  # the node has ended the stream
+        except grpc.aio.AioRpcError, asyncio.InvalidStateError:  # the node has ended the stream
             return False
         finally:
             call.cancel()

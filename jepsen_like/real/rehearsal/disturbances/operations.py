@@ -146,7 +146,7 @@ async def report_archive_gap(deployment: Deployment, random: Random) -> int:
             await asyncio.sleep(_STATUS_CACHE_SECONDS)
             has_console = await _open_dashboards(deployment, node)
             await operator.report_archive(node.address(), msgspec.structs.replace(report, ended=True), 30)
-        except (Refused, Unreachable):
+        except Refused, Unreachable:
             return 0
     return int(has_console)
 

@@ -35,7 +35,7 @@ class Process:
     hung.
     """
 
-    host: "Host"
+    host: Host
     core: Raft
     view: CoreView
     machine: Registers

@@ -22,7 +22,7 @@ from collections import deque
 from collections.abc import Callable, Hashable
 from copy import copy
 from random import Random
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 from raftlog.core.digests import Digests
 from raftlog.core.ids import Micros, NodeId
@@ -80,7 +80,6 @@ _Copy: TypeAlias = Callable[[Any], Any]
 _Fingerprint: TypeAlias = Callable[[Any], Hashable]
 _FieldPlan: TypeAlias = tuple[_Copy, _Fingerprint]
 """Two functions for one field: the first copies its value, and the second returns its fingerprint."""
-_Part = TypeVar("_Part")
 
 
 class CopyPlan:
@@ -99,7 +98,7 @@ class CopyPlan:
         self.fields = frozenset(self.shared) | others.keys()
 
 
-def copy_part(part: _Part) -> _Part:
+def copy_part[Part](part: Part) -> Part:
     """Return a copy of a core object that shares nothing mutable, except the back references that `copy_core` fixes."""
     plan = PLANS[type(part)]
     copy = object.__new__(type(part))
@@ -117,7 +116,7 @@ def fingerprint(part: object) -> Hashable:
     return (plan.kind.__name__, *shared, *[namer(getattr(part, name)) for name, _, namer in plan.others])
 
 
-def _copy_peers(value: dict[NodeId, _Part]) -> dict[NodeId, _Part]:
+def _copy_peers[Part](value: dict[NodeId, Part]) -> dict[NodeId, Part]:
     return {peer: copy_part(part) for peer, part in value.items()}
 
 

@@ -30,7 +30,7 @@ class ExploredDisk(msgspec.Struct, frozen=True):
     snapshot: tuple[Entry, ...] = ()
     """The entries that the newest snapshot covers."""
 
-    def with_write(self, write: Write) -> "ExploredDisk":
+    def with_write(self, write: Write) -> ExploredDisk:
         """Return the disk after a write. The written entries replace all entries from their first index on."""
         hard = self.hard if write.hard_state is None else write.hard_state
         entries, base = self.entries, self.base
@@ -44,12 +44,12 @@ class ExploredDisk(msgspec.Struct, frozen=True):
             entries = entries[:keep] + write.entries
         return ExploredDisk(hard, entries, base, self.snapshot)
 
-    def with_snapshot(self, snapshot: tuple[Entry, ...]) -> "ExploredDisk":
+    def with_snapshot(self, snapshot: tuple[Entry, ...]) -> ExploredDisk:
         """Return the disk with `snapshot` stored, unless the existing snapshot is at least as new."""
         newer = len(snapshot) > len(self.snapshot)
         return msgspec.structs.replace(self, snapshot=snapshot) if newer else self
 
-    def opened(self) -> "ExploredDisk":
+    def opened(self) -> ExploredDisk:
         """Return the disk after a restart, which completes an interrupted snapshot installation."""
         entries = _log_after_install(self.entries, self.snapshot)
         if entries == self.entries:

@@ -53,7 +53,7 @@ class CommittedLog:
         """Yield every entry ever written, committed or not, the newest first."""
         return (entry for entry, _ in reversed(self._entries.values()))
 
-    def inherit(self, parent: "CommittedLog", seal: EntryId) -> None:
+    def inherit(self, parent: CommittedLog, seal: EntryId) -> None:
         """Begin a child's log with its parent's entries up to `seal`, whose memberships do not apply to the child."""
         if (last := parent.entry(seal.index)) is None or last.id != seal:
             raise violation("G16", None, f"children begin at {seal}, which their parent has not committed")

@@ -80,25 +80,25 @@ class Caller:
         self._idempotency_key: str | None = None
         self._features: Sequence[str] = ()
 
-    def with_overtime(self, *features: str) -> "Caller":
+    def with_overtime(self, *features: str) -> Caller:
         """Return a caller that shares this client, and gets `OVERTIME` to make these features take effect."""
         caller = copy(self)
         caller._features = features
         return caller
 
-    def with_idempotency_key(self, key: str) -> "Caller":
+    def with_idempotency_key(self, key: str) -> Caller:
         """Return a caller that shares this client and sends its commands with an idempotency key."""
         caller = copy(self)
         caller._idempotency_key = key
         return caller
 
-    def at(self, level: Level) -> "Caller":
+    def at(self, level: Level) -> Caller:
         """Return a caller that shares this client and runs queries at the given consistency level."""
         return Caller(
             self.world, self.name, self.client, self.random, self.deadline, level, self.group, self._by_key
         )
 
-    def for_group(self, group: SimGroup, *, by_name: bool) -> "Caller":
+    def for_group(self, group: SimGroup, *, by_name: bool) -> Caller:
         """Return a caller for a group other than group 0, routing by the group's name or by each method's class."""
         assert group.listed is not None, "group 0 needs no routing; use the original caller"
         client = self.client.machine(group.listed.name) if by_name else self.client

@@ -141,7 +141,7 @@ class JournalWatchers:
             async with watcher.watch:
                 await watcher.follow(until, 0.0)
 
-    def _new_watcher(self, caller: Caller, query: _Query, host: Host | None) -> "_Watcher":
+    def _new_watcher(self, caller: Caller, query: _Query, host: Host | None) -> _Watcher:
         self._watchers.append(watcher := _Watcher(caller, query, self._writers.history, host))
         return watcher
 

@@ -30,7 +30,7 @@ class PastVersions(FeatureWorkload):
         while not caller.is_over(until):
             try:
                 await caller.call_all_shards(KeyValue.keep_history, _LIMITS)
-            except (CallFailed, CallUnknown):
+            except CallFailed, CallUnknown:
                 await asyncio.sleep(0.2)
             else:
                 await call_repeatedly(caller, self._rate, until, self._write_or_read)

@@ -88,7 +88,7 @@ class Producers:
                 await self._commit(caller, client, random.randrange(_PARTITIONS))
             else:
                 await self._append(caller, client)
-        except (CallFailed, CallUnknown):
+        except CallFailed, CallUnknown:
             return
         except CallError as error:
             raise Violation(

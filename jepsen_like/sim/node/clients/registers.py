@@ -75,7 +75,7 @@ class Registers:
                 await self._compare_and_set(caller, key)
             else:
                 await self._write(caller, key)
-        except (CallFailed, CallUnknown):
+        except CallFailed, CallUnknown:
             return
 
     async def _read(self, caller: Caller, key: str) -> None:

@@ -98,7 +98,7 @@ class Bursts:
         self._observations += attempt.observations
         driver.caller.world.effects.count(f"burst-{outcome}")
 
-    def _read(self, attempt: "_Attempt") -> str:
+    def _read(self, attempt: _Attempt) -> str:
         if attempt.random.random() < 0.5:
             attempt.connection.execute("begin")
             attempt.execute(_READS[1])
@@ -106,7 +106,7 @@ class Bursts:
         attempt.connection.commit()
         return "read"
 
-    def _autocommit(self, attempt: "_Attempt") -> str:
+    def _autocommit(self, attempt: _Attempt) -> str:
         token = attempt.token
         code = attempt.random.choice((token, token, self._recent_codes[-1]))
         try:
@@ -119,7 +119,7 @@ class Bursts:
             raise
         return "autocommit"
 
-    def _write(self, attempt: "_Attempt") -> str:
+    def _write(self, attempt: _Attempt) -> str:
         """Insert an order and perhaps a line that refers to its new id, among other statements. Return the outcome."""
         random, token = attempt.random, attempt.token
         attempt.is_immediate = random.random() < 0.3
@@ -138,7 +138,7 @@ class Bursts:
         attempt.observations.append(attempt.observe("rollback")._replace(start=0.0))
         return "rolled-back"
 
-    def _maybe_contend(self, attempt: "_Attempt") -> None:
+    def _maybe_contend(self, attempt: _Attempt) -> None:
         random = attempt.random
         if (choice := random.random()) < 0.1:
             attempt.execute(random.choice(_READS))
@@ -147,7 +147,7 @@ class Bursts:
                 random.choice(_CONTENDED_WRITES), attempt.token, random.choice(self._recent_codes)
             )
 
-    def _commit(self, attempt: "_Attempt", *, is_broken: bool) -> str:
+    def _commit(self, attempt: _Attempt, *, is_broken: bool) -> str:
         self._recent_codes.append(attempt.token)
         try:
             is_known = commit(attempt.connection)

@@ -44,7 +44,7 @@ class SqlDriver(BlockingCalls):
 
         return await run_blocking(run)
 
-    def options(self, *, level: Level | None = None, **others: object) -> "SqlDriver":
+    def options(self, *, level: Level | None = None, **others: object) -> SqlDriver:
         """Return an adapter with the given consistency level. The other options are ignored."""
         return self if level is None else SqlDriver(self.caller.at(level))
 

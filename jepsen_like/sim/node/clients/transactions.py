@@ -83,7 +83,7 @@ class Transactions:
             else:
                 fails = caller.random.random() < self._workload.others / 2
                 await self._run(caller, self._appends.next(caller.random, 0).value, fails=fails)
-        except (CallFailed, CallUnknown):
+        except CallFailed, CallUnknown:
             return
 
     async def _run(self, caller: Caller, actions: list[Any], *, fails: bool = False) -> None:

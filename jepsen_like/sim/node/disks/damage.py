@@ -29,7 +29,7 @@ def damage(platter: DiskContents, kind: str, place: float) -> str | None:
     )
 
 
-def _synced_sectors(platter: DiskContents, log: ExaminedLog) -> "list[tuple[str, int]]":
+def _synced_sectors(platter: DiskContents, log: ExaminedLog) -> list[tuple[str, int]]:
     """Return the file name and offset of each non-empty sector that a later batch records as synced."""
     limit: LogPosition = log.last.synced_to
     sectors = []

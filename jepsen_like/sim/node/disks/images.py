@@ -4,7 +4,7 @@ The checks therefore see exactly what a node would recover if it started now.
 """
 
 from collections.abc import Coroutine, Mapping
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 import msgspec
 import xxhash
@@ -24,8 +24,6 @@ from raftlog.storage.snapshots.manifest import Manifest, is_manifest
 from raftlog.storage.snapshots.store import read_manifest
 from raftlog.storage.wal.recovery import ExaminedLog, examine
 from raftlog.testing.disk_contents import DiskContents
-
-T = TypeVar("T")
 
 
 class ReadOnlyDisk:
@@ -117,7 +115,7 @@ def pieces_of(platter: DiskContents, manifest: Manifest) -> list[bytes | SharedF
 def _read_snapshot(platter: DiskContents, name: str) -> StoredSnapshot | None:
     try:
         manifest = run_without_waiting(read_manifest(_disk(platter), None, name))
-    except (LogDamaged, StorageRefused):
+    except LogDamaged, StorageRefused:
         return None
     stream = xxhash.xxh3_64()
     contents = []
@@ -147,7 +145,7 @@ def synced_content(platter: DiskContents) -> DiskContents:
     return platter.worst_crash()
 
 
-def run_without_waiting(work: Coroutine[Any, Any, T]) -> T:
+def run_without_waiting[T](work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that never suspends, and return its result."""
     try:
         work.send(None)

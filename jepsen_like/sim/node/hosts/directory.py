@@ -33,7 +33,7 @@ async def initialise(host: Hardware, membership: Membership) -> None:
             if directory.waiting:
                 await directory.begin_cluster(host.context.cluster, membership)
             break
-        except (FailpointCrash, DiskError):
+        except FailpointCrash, DiskError:
             drive.disk = drive.disk.after_crash()
     host.integrity.initialised()
 
@@ -76,14 +76,14 @@ async def _apply_new_addresses(host: Hardware, identity: DirectoryIdentity) -> N
     if host.moves < context.moves:
         try:
             known = await memberships(disk, identity)
-        except (LogDamaged, StorageRefused):
+        except LogDamaged, StorageRefused:
             return  # the command refuses a damaged log; the other nodes will dial this one
         addresses = {member.id: context.describe(member.id).peer_address for member in known[-1].members}
         await save_new_addresses(disk, new_addresses(known, addresses))
         host.moves = context.moves
 
 
-def fixed_id_clock(host: Hardware) -> "FixedIdClock":
+def fixed_id_clock(host: Hardware) -> FixedIdClock:
     """Return a clock that makes a newly created node adopt the host's id."""
     return FixedIdClock(host.clock, host.id)
 

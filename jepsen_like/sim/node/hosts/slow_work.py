@@ -44,7 +44,7 @@ class CommandLatency:
         if self._runner is not None and not self._slow:
             self._runner.end()
 
-    def runner(self) -> "SlowRunner":
+    def runner(self) -> SlowRunner:
         self._runner = SlowRunner(self)
         return self._runner
 

@@ -45,7 +45,7 @@ class _Release(NamedTuple):
     def class_index_on(self, host: Host) -> int:
         return host.class_index & ~self.mask | self.bits
 
-    def with_version_of(self, class_index: int) -> "_Release":
+    def with_version_of(self, class_index: int) -> _Release:
         return self._replace(mask=self.mask | _NEXT_VERSION, bits=self.bits | class_index & _NEXT_VERSION)
 
     def is_on(self, host: Host) -> bool:

@@ -164,7 +164,7 @@ class _Connection:
             try:
                 if self.is_open:
                     response = _recoded(api.response, version, await self._handlers[name](request))
-            except (ConnectionError, CallError):
+            except ConnectionError, CallError:
                 self._close()
             self._to_client(partial(respond, response if self.is_open else None))
 

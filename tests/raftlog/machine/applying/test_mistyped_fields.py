@@ -251,7 +251,7 @@ def caught(shop):
         patched(shop)
     try:
         unrounded(shop)
-    except (KeyError, TypeError):
+    except KeyError, TypeError:
         raise Declined from None
 
 

@@ -24,7 +24,7 @@ def checked_machine(commands: int, level: int = LEVEL) -> Shelves:
             outcome = outcome_of(decode_result(Shelves.run, result))
         except MachineError as error:
             outcome = outcome_of(error)
-        except (ZeroDivisionError, TypeError):
+        except ZeroDivisionError, TypeError:
             outcome = "MachineFault", None
         assert outcome == expected, program
         assert machine.read_shelf(key) == models[key].shelf._replace(rung=0), program

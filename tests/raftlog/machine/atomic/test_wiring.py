@@ -5,10 +5,9 @@ import threading
 from collections import defaultdict, deque
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Annotated, TypeVar
+from typing import Annotated, TypeAliasType, TypeVar
 
 import pytest
-from typing_extensions import TypeAliasType
 
 from jepsen_like.sim.node.disks.table_files import damage_records
 from raftlog import (

@@ -358,7 +358,7 @@ def record_of(maker, fields):
             return value
         try:
             setattr(value, name, new)
-        except (AttributeError, pydantic.ValidationError):  # frozen
+        except AttributeError, pydantic.ValidationError:  # frozen
             return _replaced(value, name, new)
         return value
 

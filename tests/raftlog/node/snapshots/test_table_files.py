@@ -435,8 +435,8 @@ async def test_a_single_node_keeps_its_state_if_only_a_snapshot_before_its_log_i
     snapshots, state = node_of(host).wal.snapshots, node_of(host).replica(0).raft.state
     snapshots.record_sent(old := snapshots.newest(0), world.clock.monotonic())  # a reader holds the snapshot
     with patch.object(Spares, "add", side_effect=DiskError("no space")):
-        for count in (ROWS, 1):
-            await call(world, Notes.edit, 0, count, 2)
+        for rows in (ROWS, 1):
+            await call(world, Notes.edit, 0, rows, 2)
             await snapshot(world)
         kept = _, previous, newest = snapshots.all(0)
         assert old.meta.last.index < state.log.first - 1

@@ -66,7 +66,7 @@ async def is_refused(channel, method):
         if await call.read() is not grpc.aio.EOF:
             call.cancel()
             return False
-    except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
+    except grpc.aio.AioRpcError, asyncio.InvalidStateError:
         pass
     return await call.code() in DENIED
 

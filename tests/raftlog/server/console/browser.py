@@ -76,7 +76,7 @@ class Page:
         """Wait until an expression is true, and return its value."""
         try:
             return await until(lambda: self.run(condition), 120, interval=0.05)
-        except (PollingTimeout, TimeoutError):
+        except PollingTimeout, TimeoutError:
             text = await self.run("document.body.innerText")
             pytest.fail(f"{condition} never came true; the page says:\n{text}\n{self.errors}")
 

@@ -99,7 +99,7 @@ async def test_w11_every_bit_of_a_small_log_is_covered() -> None:
         disk = disk_with(changed(files, ONE, bit // 8, flipped))
         try:
             found = await examine(disk)
-        except (LogDamaged, StorageRefused):
+        except LogDamaged, StorageRefused:
             assert bit // 8 < mark, f"bit {bit} carries nothing, and the log was refused"
             continue
         assert bit // 8 >= mark, f"bit {bit} was flipped and nobody noticed"

@@ -288,7 +288,7 @@ async def check_damaged_directory(files: Files, truth: Logs) -> str:
         if lost := await unreadable(wal):
             await wal.close()
             wal = await open_log(disk, repair=True)
-    except (LogDamaged, StorageRefused):
+    except LogDamaged, StorageRefused:
         return "refused"
     found = await read_all(wal)
     assert found.keys() == truth.keys(), f"groups {sorted(truth)} became {sorted(found)}"

@@ -66,7 +66,7 @@ async def status_after(address: str, *packets: bytes) -> tuple[grpc.StatusCode, 
         async with asyncio.timeout(TIMEOUT):
             while isinstance(await call.read(), bytes):
                 pass
-    except (grpc.RpcError, asyncio.InvalidStateError):
+    except grpc.RpcError, asyncio.InvalidStateError:
         pass
     finally:
         code, details = await call.code(), await call.details()

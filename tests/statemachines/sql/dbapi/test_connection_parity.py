@@ -8,7 +8,6 @@ import decimal
 import enum
 import math
 import sqlite3
-import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -226,7 +225,7 @@ def generate_call(random: Random) -> tuple[object, Call]:
 def test_random_calls_have_the_results_of_sqlite3(seed: int) -> None:
     random = Random(seed)
     arguments = (5.0, random.randrange(4), random.choice(["", None, "IMMEDIATE"]), random.random() < 0.5)
-    options = {"autocommit": random.choice([True, False, -1, -1])} if sys.version_info >= (3, 12) else {}
+    options = {"autocommit": random.choice([True, False, -1, -1])}
     with (
         closing(dbapi.connect(LocalClient(replicas=1), *arguments, **options)) as ours,
         closing(

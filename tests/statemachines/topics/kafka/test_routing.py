@@ -164,7 +164,7 @@ def is_sent_away(connection):
         while time.monotonic() < ends:
             connection.ask(GROUPS, 4, {})
             time.sleep(0.1)
-    except (AssertionError, ConnectionError):
+    except AssertionError, ConnectionError:
         return True
     return False
 
