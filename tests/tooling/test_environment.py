@@ -15,7 +15,7 @@ from tests.tooling import environment
 
 def test_an_old_python_is_refused_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "version_info", (3, 9, 2, "final", 0))
-    with pytest.raises(SystemExit, match=r"needs Python 3\.11 or newer, but .* is Python 3\.9\.2; .*PYTHON="):
+    with pytest.raises(SystemExit, match=r"needs Python 3\.15 or newer, but .* is Python 3\.9\.2; .*PYTHON="):
         environment.check_python()
 
 

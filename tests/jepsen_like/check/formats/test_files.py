@@ -65,7 +65,7 @@ def test_json_is_read_in_every_encoding_and_layout(content: bytes) -> None:
         (LINES + b"\0", f"line {len(EVENTS) + 1}", "a zero byte"),
         (gzip.compress(LINES)[:-20], "the file", "a damaged one"),
         (b'[{"process": 0,\n "type": }]', "line 2", "Expecting value"),
-        (b"[" * 100_000, "the file", "recursion"),
+        (b"[" * 100_000, "the file", "Stack overflow"),
     ],
 )
 def test_unreadable_json_is_refused_with_the_place_and_the_reason(
