@@ -141,9 +141,10 @@ class OpenTransactions:
 
     def __init__(self, db: Database, view: LeaderView | None = None) -> None:
         # The database owns this object. A cycle would keep the file of a replaced state, because nodes freeze the heap.
-        self._db: Database = weakref.proxy(db)
+        db = weakref.proxy(db)
+        self._db: Database = db
         self._view = view or LeaderView()
-        self._pipeline = CommitPipeline(self._db, self._view)
+        self._pipeline = CommitPipeline(db, self._view)
         self._transactions: OrderedDict[int, _OpenTransaction] = OrderedDict()
         self._reading_current: dict[_OpenTransaction, None] = {}
         """The transactions that read the current state, and need a snapshot before the next change."""

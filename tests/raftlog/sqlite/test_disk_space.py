@@ -217,7 +217,10 @@ async def test_an_unforeseen_write_leaves_local_reads_and_resumes(world, place):
 
 
 def test_the_rebuild_after_a_full_disk_names_the_disk():
-    clock, runner = SimpleNamespace(monotonic=int, wall=int), SimpleNamespace(run=lambda work, _: work() or True)
+    clock, runner = (
+        SimpleNamespace(monotonic=int, wall=int),
+        SimpleNamespace(run=lambda work, _: work() or True),
+    )
     queue = ApplyQueue(Cramped, META_GROUP, clock, lambda *_: None, runner)
     calls = execute("create table t (who)"), (Cramped.fill,)
     entry = Log().entry(*(sessionless(encode_call(*call)) for call in calls))
