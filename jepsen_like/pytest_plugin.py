@@ -37,7 +37,7 @@ RAFT_CLUSTER = (
 _HAS_TERMINAL = os.isatty(0)
 """Whether a debugger could read from a terminal. Pytest loads this module before it redirects standard input."""
 _SHARED_BY_SCOPE = {"module": "_module_raft_clusters", "session": "shared_raft_cluster"}
-_shared: list[SharedClusters] = []
+_shared: "list[SharedClusters]" = []
 """The shared clusters whose fixture scope is currently active."""
 _fixtures_of_test: list[str] = []
 _TEST_FOLDERS = "RAFTLOG_TEST_FOLDERS"
@@ -117,7 +117,7 @@ def _unset_env(name: str) -> None:
 
 
 @pytest.fixture
-def cluster(request: pytest.FixtureRequest) -> Iterator[SimulatedCluster]:
+def cluster(request: pytest.FixtureRequest) -> "Iterator[SimulatedCluster]":
     """Provide the simulated cluster of the current run to a test marked `simulate`."""
     from jepsen_like.user.cluster import SimulatedCluster
 
@@ -129,7 +129,7 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[SimulatedCluster]:
 
 
 @pytest.fixture
-def raft_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RaftCluster]:
+def raft_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> "Iterator[RaftCluster]":
     """Provide a cluster of real processes with an elected leader.
 
     The cluster has three nodes and runs the class in `[tool.raftlog]`, or else the key-value store, unless the mark
@@ -162,7 +162,7 @@ def raft_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Raf
 
 
 @pytest.fixture
-def async_raft_cluster(raft_cluster: RaftCluster) -> AsyncRaftCluster:
+def async_raft_cluster(raft_cluster: "RaftCluster") -> "AsyncRaftCluster":
     """Provide the cluster of `raft_cluster` with methods to await, for an `async def` test on asyncio."""
     from jepsen_like.real.async_cluster import AsyncRaftCluster
 
@@ -172,7 +172,7 @@ def async_raft_cluster(raft_cluster: RaftCluster) -> AsyncRaftCluster:
 @pytest.fixture(scope="session")
 def shared_raft_cluster(
     tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.Config
-) -> Iterator[SharedClusters]:
+) -> "Iterator[SharedClusters]":
     """Provide a factory of session-wide real clusters, for fixtures with a wider scope than one test.
 
     Calls with the same options return the same cluster. A `Client()` without addresses finds that cluster, as long as
@@ -191,7 +191,7 @@ def shared_raft_cluster(
         yield clusters
 
 
-def _announce_only_cluster(clusters: SharedClusters) -> None:
+def _announce_only_cluster(clusters: "SharedClusters") -> None:
     """Let `Client()` find the session's cluster, unless the test has the fixture `raft_cluster`."""
     from jepsen_like.real.discovery import announce
 
@@ -201,11 +201,11 @@ def _announce_only_cluster(clusters: SharedClusters) -> None:
 
 
 @pytest.fixture(scope="module")
-def _module_raft_clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SharedClusters]:
+def _module_raft_clusters(tmp_path_factory: pytest.TempPathFactory) -> "Iterator[SharedClusters]":
     yield from _share(tmp_path_factory)
 
 
-def _share(folders: pytest.TempPathFactory) -> Iterator[SharedClusters]:
+def _share(folders: pytest.TempPathFactory) -> "Iterator[SharedClusters]":
     from jepsen_like.real.raft_cluster import SharedClusters
 
     with closing(SharedClusters(lambda: folders.mktemp("raft_cluster") / "nodes")) as clusters:

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 def simulate(
     machine: Callable[[], StateMachine],
-    workload: Workload | None = None,
+    workload: "Workload | None" = None,
     *,
     seeds: int | Iterable[int] | None = None,
     minutes: Duration | None = None,
@@ -43,12 +43,12 @@ def simulate(
     rate: float = 10.0,
     span: timedelta | str = "30s",
     deadline: Duration = 5.0,
-    faults: Faults = None,
+    faults: "Faults" = None,
     model: Callable[[], Model] | Model | None = None,
-    check: Check | None = None,
+    check: "Check | None" = None,
     record: Sequence[Method[..., ..., Any]] | None = None,
-    invariant: Invariant | None = None,
-    afterwards: Afterwards | None = None,
+    invariant: "Invariant | None" = None,
+    afterwards: "Afterwards | None" = None,
     machine_faults: bool = False,
     slow: timedelta | str | None = "20ms",
     another_process: bool = True,
@@ -56,7 +56,7 @@ def simulate(
     keep_going: bool = False,
     timeline: str | Path | None = None,
     progress: bool | None = None,
-    actions: Actions | None = None,
+    actions: "Actions | None" = None,
 ) -> Report:
     """Test a state machine on simulated clusters under faults, with one run per seed.
 

@@ -97,7 +97,7 @@ class UserWorkload:
         of_applications = sum(traffic.executed_calls for traffic in self.applications)
         return sum(client.acknowledged for client in self.clients) + of_applications
 
-    def add_class(self, world: World, machine: type[StateMachine]) -> int:
+    def add_class(self, world: "World", machine: type[StateMachine]) -> int:
         """Make a new version of the user's class available to the nodes, and return its index."""
         self._undoes_faults &= traits_of(machine).undoes_faults
         monitored = monitored_successor(machine, self._report, allow_faults=self.code.machine_faults)
@@ -123,13 +123,13 @@ class UserWorkload:
         """Return a caller whose calls go to the user's state machine."""
         return _calling(caller, self.code.sharded_name) if self.code.shards else caller
 
-    def groups(self, world: World) -> list[SimGroup]:
+    def groups(self, world: "World") -> list[SimGroup]:
         """Return the shards by id, or else group 0. The parents of started children are left out."""
         if splits := world.listed.splits:
             return [world.groups[id] for id in world.listed.topology.heirs(*splits[-1].parents)]
         return world.live_groups[1:] if self.code.shards else [world.first]
 
-    def begin(self, world: World) -> None:
+    def begin(self, world: "World") -> None:
         """Attach the workload to the simulated world, and start checking the invariant periodically. Idempotent."""
         if self._world is None:
             self._world = world
@@ -186,7 +186,7 @@ class UserWorkload:
         self.check_invariant(world)
         world.call_later(INVARIANT_PERIOD, self._check_periodically)
 
-    def check_invariant(self, world: World) -> None:
+    def check_invariant(self, world: "World") -> None:
         """Check the user's invariant on the running replicas of each group, and fail the run on a violation."""
         if self.code.invariant is None or self.has_faulted:
             return
@@ -235,7 +235,7 @@ class UserWorkload:
             self.calls_before_failure = self.calls_before_failure or self.recording.last_calls(name)
             raise violation_from(error, name, "afterwards") from error
 
-    def check_run(self, world: World) -> None:
+    def check_run(self, world: "World") -> None:
         """Run the final checks: the invariant, the equality of the replicas' states, and the history."""
         self.check_invariant(world)
         for group in self.groups(world):
@@ -265,7 +265,7 @@ class UserWorkload:
         if result.impossible is not None:
             raise Violation("linearizable", _explain(result.impossible))
 
-    def _check_states(self, world: World, group: SimGroup) -> None:
+    def _check_states(self, world: "World", group: SimGroup) -> None:
         """Check that nodes with the same applied index have the same state."""
         first_by_index: dict[int, tuple[str, bytes]] = {}
         for name, (applied, machine) in sorted(_states(world, group.id).items()):
@@ -281,12 +281,12 @@ def with_shard(group: SimGroup, problem: str) -> str:
     return problem if group.listed is None else f"in shard {group.listed.name}: {problem}"
 
 
-def machines_of(world: World, group: GroupId = META_GROUP) -> dict[str, StateMachine]:
+def machines_of(world: "World", group: GroupId = META_GROUP) -> dict[str, StateMachine]:
     """Return the user's state machine on each running node, by node name."""
     return {name: machine for name, (_, machine) in sorted(_states(world, group).items())}
 
 
-def _states(world: World, group: GroupId) -> dict[str, tuple[int, StateMachine]]:
+def _states(world: "World", group: GroupId) -> dict[str, tuple[int, StateMachine]]:
     """Return the applied index and the user's state machine of each running node, by node name."""
     states = {}
     for host in world.hosts:
@@ -295,7 +295,7 @@ def _states(world: World, group: GroupId) -> dict[str, tuple[int, StateMachine]]
     return states
 
 
-def _latest_clock(world: World, group: GroupId) -> LogClock:
+def _latest_clock(world: "World", group: GroupId) -> LogClock:
     """Return the clock of the replica that has applied the latest entry."""
     nodes = (host.node for host in world.hosts if host.node is not None and group in host.node._replicas)
     return max(
@@ -303,7 +303,7 @@ def _latest_clock(world: World, group: GroupId) -> LogClock:
     )
 
 
-def _state_of(host: Host, group: GroupId) -> tuple[int, StateMachine] | None:
+def _state_of(host: "Host", group: GroupId) -> tuple[int, StateMachine] | None:
     if host.node is None or group not in host.node._replicas:
         return None
     state = host.node.replica(group).state

@@ -39,7 +39,7 @@ class CoverageSetting(msgspec.Struct, frozen=True):
     options: dict[str, Any]
 
 
-def current_coverage() -> Coverage | None:
+def current_coverage() -> "Coverage | None":
     """Return the measurement that runs in this process, if any. Imports nothing."""
     module = sys.modules.get("coverage")
     return module.Coverage.current() if module is not None and hasattr(module, "Coverage") else None
@@ -68,7 +68,7 @@ def measuring_nodes(folder: Path) -> Iterator[CoverageSetting | None]:
         _add_data(measurement, folder)
 
 
-def start_in_node(setting: CoverageSetting) -> Coverage:
+def start_in_node(setting: CoverageSetting) -> "Coverage":
     """Start measuring this process. Call `save` on the result to write the data so far."""
     from coverage import Coverage
 
@@ -82,7 +82,7 @@ def start_in_node(setting: CoverageSetting) -> Coverage:
     return measurement
 
 
-def _add_data(measurement: Coverage, folder: Path) -> None:
+def _add_data(measurement: "Coverage", folder: Path) -> None:
     from coverage import CoverageData
     from coverage.exceptions import CoverageWarning
 

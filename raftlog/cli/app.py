@@ -192,7 +192,7 @@ def run(arguments: list[str]) -> int:
         _drop_unwritten_output()
 
 
-def _new_invocation() -> Invocation:
+def _new_invocation() -> "Invocation":
     from raftlog.cli.invocation import Invocation
 
     return Invocation()
@@ -209,7 +209,7 @@ def _drop_unwritten_output() -> None:
             os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
 
 
-def _print_error(error: Exception, invocation: Invocation) -> None:
+def _print_error(error: Exception, invocation: "Invocation") -> None:
     from raftlog.cli.invocation import DEFAULT_ADDRESS, NODES_VARIABLE
     from raftlog.cli.output import print_json
 

@@ -91,7 +91,7 @@ class Invocation:
     @contextmanager
     def connect(
         self, machine: type[Machine], *, session_ttl: Duration = DEFAULT_TTL / 1_000
-    ) -> Iterator[BlockingClient]:
+    ) -> "Iterator[BlockingClient]":
         """Yield a blocking client for the state machine of this class, or for the one that `--machine` names.
 
         The client is closed when the block ends.
@@ -126,7 +126,7 @@ class Invocation:
             else:
                 yield client
 
-    def machine_name(self, client: BlockingClient, machine: type[Machine]) -> str:
+    def machine_name(self, client: "BlockingClient", machine: type[Machine]) -> str:
         """Return the name of the state machine for which `connect(machine)` has yielded `client`."""
         if (name := choose_machine(client, self.machine, machine.name)) is not None:
             return name
@@ -192,7 +192,7 @@ class Invocation:
         with BlockingClient(self.addresses(), tls=self.tls(), deadline=self.timeout) as client:
             chosen = choose_machine(client, self.machine, home.name)
 
-        async def attach(operator: Operator, addresses: list[str]) -> str:
+        async def attach(operator: "Operator", addresses: list[str]) -> str:
             members = Members(operator, addresses)
             name, spec = chosen or (await list_machines(members))[0].name, spec_of_class(attached)
             await attach_groups(
@@ -259,7 +259,7 @@ class Invocation:
                 show(*shown)
         raise failed
 
-    def run(self, work: Callable[[Operator, list[str]], Coroutine[Any, Any, T]], *, waiting: str = "") -> T:
+    def run(self, work: "Callable[[Operator, list[str]], Coroutine[Any, Any, T]]", *, waiting: str = "") -> T:
         """Run `work` in a new event loop, passing it an `Operator` and the node addresses, and return its result.
 
         If `work` shows no progress of its own, `waiting` says what it is waiting for.
@@ -328,7 +328,7 @@ class Invocation:
         except BadTlsFiles as error:
             raise click.UsageError(str(error)) from None
 
-    async def _first_classes(self, operator: Operator, addresses: list[str]) -> set[str]:
+    async def _first_classes(self, operator: "Operator", addresses: list[str]) -> set[str]:
         """Return the class names that the members report for the cluster's first state machine.
 
         Raises:

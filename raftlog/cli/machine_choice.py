@@ -16,7 +16,7 @@ if TYPE_CHECKING:  # a node imports this module too, and needs no client
 _QUICK_READ_SECONDS = 0.25
 
 
-def read_directory(client: BlockingCalls, level: Level = Level.LINEARIZABLE) -> MachineDirectory | None:
+def read_directory(client: "BlockingCalls", level: Level = Level.LINEARIZABLE) -> MachineDirectory | None:
     """Return the cluster's list of state machines, or None if the node's release supports only one.
 
     Raises:
@@ -30,7 +30,7 @@ def read_directory(client: BlockingCalls, level: Level = Level.LINEARIZABLE) -> 
     raise call_error("the list of state machines", result)
 
 
-def runs_only(client: BlockingCalls, kind: str) -> bool:
+def runs_only(client: "BlockingCalls", kind: str) -> bool:
     """Return whether a quick local read shows that the cluster's only state machine ever is of class `kind`."""
     try:
         directory = read_directory(
@@ -41,7 +41,7 @@ def runs_only(client: BlockingCalls, kind: str) -> bool:
     return directory is not None and not directory.changes and directory.machines[0].classes[0] == kind
 
 
-def choose_machine(client: BlockingCalls, name: str, kind: str) -> str | None:
+def choose_machine(client: "BlockingCalls", name: str, kind: str) -> str | None:
     """Return the name of the state machine that matches `name` and the class `kind`, either of which may be empty.
 
     Return None if no name was given and the cluster has only ever had one state machine.

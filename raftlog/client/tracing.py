@@ -81,14 +81,14 @@ class CallSpan:
             self._fail(self._span, worst.name.lower())
 
     @staticmethod
-    def _fail(span: Span, error_type: str) -> None:
+    def _fail(span: "Span", error_type: str) -> None:
         from opentelemetry.trace import StatusCode
 
         span.set_attribute("error.type", error_type)
         span.set_status(StatusCode.ERROR)
 
 
-def _start(method: Call | None, count: int) -> Span:
+def _start(method: Call | None, count: int) -> "Span":
     from opentelemetry.trace import SpanKind, get_tracer
 
     from raftlog import __version__

@@ -157,7 +157,7 @@ class Server:
         return None if self._runner is None else self._runner.node
 
     @asynccontextmanager
-    async def client(self, **options: Any) -> AsyncIterator[Client]:
+    async def client(self, **options: Any) -> "AsyncIterator[Client]":
         """Open a client of the cluster that reaches this node in process, without gRPC.
 
         `options` are passed to `Client`. The client follows the leader to other nodes, with this node's credentials.

@@ -543,7 +543,7 @@ class MachineCheck:
                     f"that change. In an emergency --accept-code {check.codes} starts it all the same"
                 )
 
-    def _has_readable_key(self, history: GroupHistory) -> bool:
+    def _has_readable_key(self, history: "GroupHistory") -> bool:
         """Return whether the class can compute the key of some recorded command."""
         for command in self._commands(history):
             with suppress(NotShardable):
@@ -551,14 +551,14 @@ class MachineCheck:
                     return True
         return False
 
-    def _find_misplaced(self, history: GroupHistory) -> str:
+    def _find_misplaced(self, history: "GroupHistory") -> str:
         for command in self._commands(history):
             if why_wrong_shard(self._machine, command.body, history.shard, self._shards):
                 name = method_name_in(command.body)
                 return f"command {command.index}.{command.ordinal} ({name}) now belongs to another shard"
         return ""
 
-    def _commands(self, history: GroupHistory) -> list[RecordedCommand]:
+    def _commands(self, history: "GroupHistory") -> "list[RecordedCommand]":
         from raftlog.upgrade.recorded_commands import recorded_commands
 
         return recorded_commands(
@@ -746,7 +746,7 @@ class MachineCheck:
 
     def _history(
         self, wal: Wal, group: GroupId, after: Index, max_entries: int | None = None, since: Index = 0
-    ) -> GroupHistory:
+    ) -> "GroupHistory":
         """Locate a group's newest entries after the index `after`, and its snapshots. Both begin at `since`."""
         from raftlog.upgrade.process_comparison import GroupHistory
         from raftlog.upgrade.recorded_commands import MAX_COMMANDS, first_compared
@@ -802,9 +802,9 @@ class MachineCheck:
 class _Session(NamedTuple):
     """A `ProcessComparison` with the thread in which it runs."""
 
-    comparison: ProcessComparison
+    comparison: "ProcessComparison"
     thread: Executor
-    skipped: dict[tuple[UpgradeCheck, str], NotCompared]
+    skipped: "dict[tuple[UpgradeCheck, str], NotCompared]"
     """The first reason for each skipped check, by group and name."""
 
     async def run(
@@ -831,7 +831,7 @@ def _recorded_range(wal: Wal, group: GroupId) -> range:
     return range(start + 1, min(records.last.index, recovered.last) + 1)
 
 
-def _recorded_results(wal: Wal, check: UpgradeCheck, seconds: float) -> RecordedResults | None:
+def _recorded_results(wal: Wal, check: UpgradeCheck, seconds: float) -> "RecordedResults | None":
     """Return the results that the previous class has recorded since the snapshot, if there are any."""
     from raftlog.upgrade.recorded_results import RecordedResults
 

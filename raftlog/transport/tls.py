@@ -106,7 +106,7 @@ class TlsFiles:
         self._read_key_pair()
         self._read_ca()
 
-    def server_credentials(self) -> grpc.ServerCredentials:
+    def server_credentials(self) -> "grpc.ServerCredentials":
         """Build gRPC server credentials, which require client certificates if `mutual` is set.
 
         Raises:
@@ -119,7 +119,7 @@ class TlsFiles:
             [pair], root_certificates=ca if self.mutual else None, require_client_auth=self.mutual
         )
 
-    def server_certificate(self) -> grpc.ServerCertificateConfiguration:
+    def server_certificate(self) -> "grpc.ServerCertificateConfiguration":
         """Build the certificate configuration for a gRPC server that reloads its credentials.
 
         Raises:
@@ -187,7 +187,7 @@ class TlsFiles:
         except ValueError:  # `cryptography` is stricter than the TLS libraries
             return inf
 
-    def channel_credentials(self) -> grpc.ChannelCredentials:
+    def channel_credentials(self) -> "grpc.ChannelCredentials":
         """Build gRPC client credentials from the CA and, if configured, the certificate and token.
 
         Raises:

@@ -109,7 +109,7 @@ def _package_proxy(spec: ModuleSpec, successor: ModuleType) -> ModuleType:
 class _RenamingLoader:
     """Loads a module with its real loader, and then adds its former names."""
 
-    def __init__(self, loader: Loader) -> None:
+    def __init__(self, loader: "Loader") -> None:
         self._loader = loader
 
     def __getattr__(self, name: str) -> object:

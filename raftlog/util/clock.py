@@ -14,11 +14,11 @@ if TYPE_CHECKING:  # `import raftlog` loads this module, and `raftlog --help` ne
 class Clock(Protocol):
     """A source of monotonic time, wall-clock time and entropy."""
 
-    def monotonic(self) -> Micros:
+    def monotonic(self) -> "Micros":
         """Return the microseconds of a clock that never goes back and keeps running while the host is suspended."""
         ...
 
-    def wall(self) -> Micros:
+    def wall(self) -> "Micros":
         """Return the microseconds since the Unix epoch. The wall clock may jump in either direction."""
         ...
 
@@ -35,10 +35,10 @@ class SystemClock:
 
     _source = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
-    def monotonic(self) -> Micros:
+    def monotonic(self) -> "Micros":
         return time.clock_gettime_ns(self._source) // 1000
 
-    def wall(self) -> Micros:
+    def wall(self) -> "Micros":
         return time.time_ns() // 1000
 
     def entropy(self) -> int:
@@ -59,7 +59,7 @@ def grpc_timeout(seconds: float) -> float:
     return seconds
 
 
-def keep_time_running(loop: asyncio.AbstractEventLoop) -> None:
+def keep_time_running(loop: "asyncio.AbstractEventLoop") -> None:
     """Keep the timers of asyncio's event loop working under freezegun, as its option `real_asyncio` does.
 
     The loop's clock continues from its present value. Any other loop, such as a simulation's, keeps its own clock.

@@ -103,7 +103,7 @@ class FaultController:
         await asyncio.gather(*tasks, return_exceptions=True)
         await self._stack.aclose()
 
-    async def application(self, name: str, ports: Mapping[str, int] | None = None) -> ApplicationProxies:
+    async def application(self, name: str, ports: Mapping[str, int] | None = None) -> "ApplicationProxies":
         """Return the proxies of an application, and open them on first use."""
         from jepsen_like.real.application.proxies import ApplicationProxies  # most tests need none
 
@@ -308,7 +308,7 @@ class FaultController:
                 injection.loss = traffic.arm(fault, Random(injection.seed))
                 return as_undo(partial(traffic.disarm, injection.loss))
 
-    async def _expire_after(self, loss: Loss, proxies: ApplicationProxies) -> None:
+    async def _expire_after(self, loss: Loss, proxies: "ApplicationProxies") -> None:
         await loss.struck.wait()
         await proxies.traffic.expire_sessions(self._client_of)
         await proxies.reset()  # the client repeats its command on a new connection

@@ -213,7 +213,7 @@ class Takeover:
         self,
         machine: StateMachine,
         values: ValueReader,
-        tables: Iterable[tuple[TableHead, SavedRows]],
+        tables: "Iterable[tuple[TableHead, SavedRows]]",
         *,
         is_rehearsal: bool,
     ) -> None:
@@ -255,7 +255,7 @@ class Takeover:
         self,
         machine: StateMachine,
         name: str,
-        saved: Data | tuple[TableHead, SavedRows],
+        saved: "Data | tuple[TableHead, SavedRows]",
         *,
         is_rehearsal: bool,
     ) -> None:

@@ -32,7 +32,7 @@ class MembershipWatch:
     """
 
     def __init__(
-        self, node: NodeId, cluster: ClusterId, raft: Raft, settings: Settings, *, joining: bool
+        self, node: NodeId, cluster: ClusterId, raft: "Raft", settings: Settings, *, joining: bool
     ) -> None:
         self._who = f"node {node:016x}"
         self._cluster = cluster

@@ -489,7 +489,7 @@ for _command in (export, import_, history, diff, rollback, erase, retention, quo
     kv.add_command(_command)
 
 
-async def _warn_of_outages(watch: Watch) -> AsyncIterator[Changed]:
+async def _warn_of_outages(watch: "Watch") -> AsyncIterator[Changed]:
     """Yield a watch's changes, and say on standard error when shards become unavailable or recover."""
     timer: asyncio.TimerHandle
 

@@ -14,7 +14,7 @@ def as_line(key: str, value: bytes | None) -> str:
     return "\t".join(printable(content.decode("utf-8", "backslashreplace")) for content in contents)
 
 
-def progress_bar() -> Progress:
+def progress_bar() -> "Progress":
     # Imported lazily: importing `rich` takes longer than `raftlog kv get`.
     from rich.console import Console
     from rich.progress import Progress

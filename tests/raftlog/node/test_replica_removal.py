@@ -15,6 +15,7 @@ async def test_a_write_that_ends_after_the_removal_starts_no_other_write(world: 
     follower, _, leader = sorted(world.hosts, key=lambda host: node_of(host).replica(GROUP).raft.leads)
     node = node_of(follower)
     replica = node.replica(GROUP)
+    await asyncio.sleep(0.5)  # for the entries that a new leader appends by itself
     follower.disk.hold("sync")
     await submit(node_of(leader), additions(), GROUP).wait()
     await until(lambda: follower.disk.hanging_operations("sync"))
