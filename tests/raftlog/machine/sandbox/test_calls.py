@@ -19,7 +19,7 @@ from raftlog.machine.result import Kind, Result
 from raftlog.machine.sandbox.calls import sandbox_of
 from statemachines.kv import KeyValue
 from tests.raftlog.machine.sandbox.support import NOW, Host, on_plain_instance
-from tests.support.logs import Log, Replica, sessionless
+from tests.support.logs import Log, Replica, sessionless, snapshot
 
 
 class Stamp(msgspec.Struct):
@@ -73,6 +73,18 @@ def test_a_migration_in_the_entry_that_raises_the_level_has_the_time_of_that_ent
     replica = Replica(NewDiary, level=SANDBOXES_COMMANDS - 1)
     replica.applier.apply(entry := replica.log.rise(version=2))
     assert [stamp.at for stamp in replica.state.stamps] == [entry.log_time / 1e6]
+
+
+def test_a_migration_gets_the_same_random_values_on_a_restored_replica():
+    live, restored = Replica(NewDiary), Applier(NewDiary)
+    # The last ordinal of this entry is not in the snapshot.
+    live.applier.apply(live.log.entry(*[sessionless(encode_call(Diary.note, False))] * 2))
+    restored.restore(snapshot(live.applier))
+    entry = live.log.rise(version=2)
+    for applier in (live.applier, restored):
+        applier.apply(entry)
+    assert type(restored.machine) is NewDiary
+    assert restored.machine.stamps == live.state.stamps
 
 
 def test_old_entries_replay_without_the_sandbox(tmp_path):

@@ -41,6 +41,7 @@ COPIES = [
     lambda stored: changed(set(OTHER), "__iand__", stored),
     lambda stored: changed(set(OTHER), "intersection_update", stored),
     lambda stored: changed(set(OTHER), "symmetric_difference_update", stored),
+    lambda stored: changed(set(OTHER), "__ixor__", stored),
 ]
 
 
