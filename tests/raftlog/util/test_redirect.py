@@ -34,6 +34,26 @@ def test_earlier_references_and_specialized_calls_follow_a_redirection():
     subprocess.run([sys.executable, "-c", _PROGRAM], check=True)
 
 
+_FAILING_PATCHER = """
+from contextlib import suppress
+from math import copysign
+from raftlog.util.redirect import redirect, with_originals
+
+def patch():
+    assert copysign(2, 3) == 2
+    raise LookupError
+
+redirect(copysign, lambda original: lambda *args: [original(*args)])
+with suppress(LookupError):
+    with_originals(patch)()
+assert copysign(2, 3) == [2]
+"""
+
+
+def test_redirections_resume_after_a_failure_in_with_originals():
+    subprocess.run([sys.executable, "-c", _FAILING_PATCHER], check=True)
+
+
 def test_the_members_of_instances_are_fetched_through_a_redirection_and_stay_ordinary():
     class Base:
         pass
