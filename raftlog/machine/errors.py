@@ -182,7 +182,8 @@ def error_decoder(errors: Sequence[type[MachineError]], where: str) -> Callable[
             encodings[error] = _encoding_of(error)
         except NameError as unknown:
             raise MachineRefused(
-                f"{where}: error {error.__name__} has an annotation that cannot be resolved: {unknown}"
+                f"{where}: error {error.__name__} has an annotation that cannot be resolved: {unknown}. "
+                "Define or import its types above the state machine"
             ) from None
         if why := encodings[error].why_unsupported:
             raise MachineRefused(f"{where}: {why}")

@@ -443,5 +443,6 @@ def _fields(machine: str, kind: Any) -> list[tuple[str, Any]]:
         ]
     except NameError as error:
         raise MachineRefused(
-            f"{machine}: event {kind.__name__} has an annotation that cannot be resolved: {error}"
+            f"{machine}: event {kind.__name__} has an annotation that cannot be resolved: {error}. "
+            "Define or import its types above the state machine"
         ) from None

@@ -662,7 +662,10 @@ def _hints(owner: type, function: Callable[..., Any], where: str) -> dict[str, A
     try:
         return hints_of(function, dict(vars(owner)), include_extras=True)
     except NameError as error:
-        raise MachineRefused(f"{where} has an annotation that cannot be resolved: {error}") from None
+        raise MachineRefused(
+            f"{where} has an annotation that cannot be resolved: {error}. "
+            "Define or import its types above the state machine"
+        ) from None
 
 
 def _check_parameter(where: str, parameter: inspect.Parameter, hints: Mapping[str, Any]) -> None:

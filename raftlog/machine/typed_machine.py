@@ -642,7 +642,10 @@ def state_annotations(cls: type[Machine]) -> dict[str, Any]:
     try:
         hints = hints_of(cls, names, include_extras=True)
     except (NameError, TypeError) as error:
-        raise MachineRefused(f"{cls.__name__} has an annotation that cannot be resolved: {error}") from None
+        raise MachineRefused(
+            f"{cls.__name__} has an annotation that cannot be resolved: {error}. "
+            "Define or import its types above the state machine"
+        ) from None
     return {
         name: without_table_alias(
             get_args(hint)[0] if get_origin(hint) is Final else hint

@@ -4,10 +4,13 @@ import dis
 import marshal
 import sys
 from base64 import decodebytes, encodebytes
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import cache
+from importlib.machinery import SourceFileLoader
 from importlib.util import MAGIC_NUMBER, resolve_name
 from types import CodeType
+from typing import Any
 
 _HEADER = f"# bytecode {MAGIC_NUMBER.hex()}\n"
 _WITHOUT_REFERENCES = 2
@@ -55,14 +58,34 @@ def with_ordered_sets(code: CodeType) -> CodeType:
 
     Python rebuilds a constant set if the process has already interned one of its strings, which can change the order.
     """
-    constants = list(code.co_consts)
+    constants, is_changed = list(code.co_consts), False
     for at, each in enumerate(constants):
-        if isinstance(each, CodeType):
+        if type(each) is CodeType:
             constants[at] = with_ordered_sets(each)
         elif type(each) is frozenset and str in map(type, each):
             members = (sys.intern(member) if type(member) is str else member for member in each)
             constants[at] = frozenset(sorted(members, key=ascii))
-    return code.replace(co_consts=tuple(constants))
+        else:
+            continue
+        is_changed = is_changed or constants[at] is not each
+    return code.replace(co_consts=tuple(constants)) if is_changed else code
+
+
+@cache
+def order_sets_of_libraries() -> None:
+    """Give the set literals of all later imports one order, whether or not a module has cached bytecode.
+
+    A node may compile a library at its first start, and load the bytecode when it replays its log.
+    """
+
+    def as_if_cached(original: Callable[..., CodeType]) -> Callable[..., CodeType]:
+        return lambda *args, **kwargs: marshal.loads(marshal.dumps(original(*args, **kwargs)))  # noqa: S302
+
+    def ordered(original: Callable[..., CodeType]) -> Callable[..., CodeType]:
+        return lambda *args, **kwargs: with_ordered_sets(original(*args, **kwargs))
+
+    loader: Any = SourceFileLoader
+    loader.source_to_code, loader.get_code = as_if_cached(loader.source_to_code), ordered(loader.get_code)
 
 
 def _nested(code: CodeType) -> Iterator[CodeType]:

@@ -449,6 +449,7 @@ def _begin_pinning(sources: Iterable[Source]) -> None:
     global _pin_count  # noqa: PLW0603
     if not _pin_count:
         sys.meta_path.insert(0, _finder)
+        bytecode.order_sets_of_libraries()
     _pin_count += 1
     pin(sources)
 

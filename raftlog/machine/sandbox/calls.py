@@ -2,6 +2,7 @@
 
 import os
 import sys
+import uuid
 from collections.abc import Callable
 from functools import cache, partial
 from hashlib import shake_256
@@ -98,6 +99,7 @@ def sandbox_of(machine: type) -> Sandbox | None:
         value for module in always_imported(machine) for value in list(vars(module).values())
     )
     if any(map(_stores_sets, classes)):
+        install()  # it looks for built-in functions, so it must be the first to redirect one
         order_copies()
         for module, source in always_imported(machine).items():
             order_unpacking(module, source)
@@ -216,6 +218,9 @@ class _Commands(Scope, Outside):
     def memo(self) -> dict[str, Any] | None:
         return self._progress.memo
 
+    def rank(self) -> int:
+        return self._context.log_time % 1000 << 12 | min(self._context.ordinal, 0xFFF)
+
     def before_effect(self, action: str) -> None:
         if not (self.may_change_files and action == WRITE_FILE):
             self._reject(f"uses {{call}}: a command must not {action}, {_EFFECT_ADVICE}")
@@ -256,7 +261,9 @@ class _PlainCommand(_Commands):
         super().__init__(sandbox, Context(**times))  # type: ignore[arg-type]
 
     def outside_for(self, source: Source, frame: FrameType) -> Outside | None:
-        return None if source.kind is SourceKind.RANDOMNESS else super().outside_for(source, frame)
+        uses_given_time = source.owner is uuid and self._context.log_time
+        is_real = source.kind is SourceKind.RANDOMNESS and not uses_given_time
+        return None if is_real else super().outside_for(source, frame)
 
     def wall_ns(self) -> int | None:
         return super().wall_ns() or None

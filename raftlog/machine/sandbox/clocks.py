@@ -1,6 +1,7 @@
 """The functions that read a clock or the local time zone, or that wait. In a scope, the local time zone is UTC."""
 
 import calendar
+import posix
 import threading
 import time
 from collections.abc import Callable
@@ -109,6 +110,12 @@ def _astimezone(outside: Outside, original: Original, moment: datetime, tz: tzin
     return original(_aware(moment), UTC if tz is None else tz)
 
 
+def _times(outside: Outside, original: Original) -> Any:
+    if (now := outside.monotonic_ns()) is None:
+        return original()
+    return posix.times_result((now / 1_000_000_000, 0.0, 0.0, 0.0, now / 1_000_000_000))
+
+
 def _wait(outside: Outside, original: Original, *args: Any, **kwargs: Any) -> Any:
     outside.before_wait()
     return original(*args, **kwargs)
@@ -147,6 +154,7 @@ _FUNCTIONS: Final[tuple[tuple[Any, str, Callable[..., Any]], ...]] = (
     (time, "asctime", _asctime),
     (time, "strftime", _strftime),
     (time, "mktime", _mktime),
+    (posix, "times", _times),
     (DATE, "today", _today),
     (DATE, "fromtimestamp", _date_of_timestamp),
     (DATETIME, "now", _now),

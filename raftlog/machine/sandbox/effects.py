@@ -4,6 +4,7 @@ Reading files and variables is no effect here. A library may read a file only wh
 would itself make replicas differ. For the same reason, a connection or a pool that is already open is rejected too.
 """
 
+import _interpreters
 import _io
 import _posixsubprocess
 import _socket
@@ -13,6 +14,7 @@ import _thread
 import builtins
 import os
 import posix
+import sys
 import threading
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
@@ -49,6 +51,15 @@ def _open_descriptor(
     return original(path, flags, *args, **kwargs)
 
 
+def _write(outside: Outside, original: Original, file: Any, data: Any, /) -> Any:
+    """Write to a file that was opened before the command. A standard stream has a number or a name in brackets."""
+    name = getattr(file, "name", None)
+    if isinstance(name, str | os.PathLike) and name not in _STREAMS and not str(name).startswith("<"):
+        if all(getattr(stream, "name", None) != name for stream in (sys.stdout, sys.stderr)):
+            outside.before_effect(WRITE_FILE)
+    return original(file, data)
+
+
 def _connect_sqlite(outside: Outside, original: Original, database: Any, *args: Any, **kwargs: Any) -> Any:
     """Open a database in memory, or an existing file for reading only."""
     name = os.fsdecode(database)
@@ -80,11 +91,16 @@ _ALWAYS: Final = (
         posix,
         "remove unlink mkdir rmdir rename replace truncate link symlink chmod chown utime mkfifo",
     ),
+    ("use another interpreter", _interpreters, "create exec call run_string run_func"),
     ("wait for input", builtins, "input"),
 )
 _FUNCTIONS: Final[tuple[tuple[Any, str, Callable[..., Any]], ...]] = (
     *((owner, name, partial(_always, action)) for action, owner, names in _ALWAYS for name in names.split()),
     (_io, "open", _open),
+    *(
+        (cls, "write", _write)
+        for cls in (_io.TextIOWrapper, _io.BufferedWriter, _io.BufferedRandom, _io.FileIO)
+    ),
     (posix, "open", _open_descriptor),
     (_sqlite3, "connect", _connect_sqlite),
 )

@@ -5,6 +5,7 @@ import posix
 import random
 import uuid
 from collections.abc import Callable
+from functools import partial
 from types import FunctionType
 from typing import Any, Final, TypeAlias
 
@@ -51,7 +52,14 @@ def _uuid_by_time(outside: Outside, original: Any, *args: Any, **kwargs: Any) ->
     if (memo := outside.memo()) is None:
         return original(*args, **kwargs)
     names = memo.get("uuid") or memo.setdefault("uuid", vars(uuid) | _UUID_GLOBALS)
+    names["_uuid7_get_counter_and_tail"] = partial(_first_counter, outside.rank())
     return FunctionType(original.__code__, names, None, original.__defaults__)(*args, **kwargs)
+
+
+def _first_counter(rank: int) -> tuple[int, int]:
+    """Return the counter and the tail of a command's first `uuid7`, so that ids sort in the order of the commands."""
+    counter, tail = uuid._uuid7_get_counter_and_tail()  # type: ignore[attr-defined]
+    return rank << 20 | counter >> 22, tail
 
 
 def route_shared_generator() -> None:

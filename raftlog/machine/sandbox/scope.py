@@ -75,6 +75,10 @@ class Outside:
         """Return a place for what the standard library would keep in globals, or None to use the globals."""
         return None
 
+    def rank(self) -> int:
+        """Return a 22-bit number that grows from one command to the next within a millisecond."""
+        return 0
+
     def before_effect(self, action: str) -> None:
         """Raise if the caller must not do something, such as `WRITE_FILE`."""
 

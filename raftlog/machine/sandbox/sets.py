@@ -4,18 +4,19 @@ With one hash seed, the order of a plain set follows from the operations that ha
 the hash table of `stored`, whose layout changes in a restore. So in the sandbox, copies are built from sorted members.
 """
 
+import _interpreters
 import ast
 import builtins
 import re
 from collections.abc import Callable, Iterator
 from functools import cache, partial
 from types import CodeType, FunctionType, ModuleType
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from raftlog.machine.code.bytecode import with_ordered_sets
 from raftlog.machine.sandbox.scope import active
 from raftlog.machine.values.ordered_sets import OrderedFrozenSet, OrderedSet, in_order
-from raftlog.util.redirect import find_referrers, override
+from raftlog.util.redirect import find_referrers, override, redirect
 
 _STORED: Final = (OrderedSet, OrderedFrozenSet)
 _ITERATE: Final = "__raftlog_iterate__"
@@ -27,7 +28,14 @@ _CHANGING: Final = "update symmetric_difference_update intersection_update __ior
 
 @cache
 def order_copies() -> None:
-    """Redirect the methods of sets and dict views that read another set's table. They take about 0.2 µs longer."""
+    """Redirect the methods of sets and dict views that read another set's table. They take about 0.2 µs longer.
+
+    Raises:
+        RuntimeError: the process has a subinterpreter.
+    """
+    if len(_interpreters.list_all()) > 1:
+        _reject_interpreter()
+    redirect(_interpreters.create, lambda original: _reject_interpreter)
     for cls in (set, frozenset):
         for name in _CREATING.split():
             override(cls, name, _rebuilding_result)
@@ -38,6 +46,13 @@ def order_copies() -> None:
         override(set, name, partial(_sorting_operands, reads_smaller="and" in name or "intersection" in name))
     override(set, "__init__", _sorting_operands)
     override(frozenset, "__new__", _sorting_operands)
+
+
+def _reject_interpreter(*args: Any, **kwargs: Any) -> NoReturn:
+    """Interpreters share the C slots of built-in classes, but not their methods. Another one would crash."""
+    raise RuntimeError(
+        "a process that runs a state machine with sets cannot have subinterpreters: use threads or processes instead"
+    )
 
 
 def _is_due(operands: tuple[Any, ...]) -> bool:

@@ -60,7 +60,7 @@ def test_each_print_and_exception_is_shown_once_and_not_again_in_a_replay(tmp_pa
         assert f"Expecting value: line 1 column 1 (char 0) ({tmp_path.name}/bell.py line 35)" in first.call(
             "parse"
         )
-        assert "it raised EOFError" in first.call("ask")
+        assert "a command must not wait for input" in first.call("ask")
         first.wait_for("announcing 1", "Bell.fade failed in a timer")
     once = ("ringing 1\n", "WARNING bell: loud 1\n", "parsing\n", "announcing 1\n", "no attribute 'volume'")
     skipped = ("skipped the breakpoint in bell.py line 18", "skipped the breakpoint in bell.py line 19")

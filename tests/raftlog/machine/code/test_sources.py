@@ -2,7 +2,9 @@
 
 import importlib
 import sys
+from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -115,3 +117,21 @@ def test_the_order_of_a_set_literal_does_not_depend_on_the_strings_that_the_proc
         first = order(text)
         words = [*map(sys.intern, words)]
         assert order(text) == first
+
+
+def test_the_set_literals_of_a_library_have_one_order_with_and_without_bytecode(tmp_path):
+    random = Random(1)
+    numbers = [random.sample(range(500), 5) for _ in range(50)]
+    literals = [*numbers, *([f"word_{number}" for number in each] for each in numbers)]
+    loops = [f"[each for each in {{{str(members)[1:-1]}}}]" for members in literals]
+    (file := tmp_path / "library.py").write_text(f"ORDERS = [{', '.join(loops)}]")
+    with pinned_imports():
+        first, second = (orders_in(file) for _ in range(2))
+    assert (tmp_path / "__pycache__").exists()
+    assert first == second
+
+
+def orders_in(file):
+    spec = spec_from_file_location("library", file)
+    spec.loader.exec_module(module := module_from_spec(spec))
+    return module.ORDERS

@@ -2,6 +2,7 @@
 # ruff: noqa: DTZ001, DTZ002, DTZ005, DTZ006, DTZ011, DTZ012, PLW0108
 
 import dataclasses
+import os
 import queue
 import threading
 import time
@@ -56,6 +57,7 @@ READINGS = {
     "localtime": (lambda: time.localtime()[:6], NAIVE.timetuple()[:6]),
     "texts": (lambda: {time.ctime(), time.asctime()}, {"Tue Nov 14 22:13:20 2023"}),
     "strftime": (lambda: time.strftime("%H %Z %z %s %%s"), "22 UTC +0000 1700000000 %s"),
+    "os.times": (lambda: os.times().elapsed == time.monotonic(), True),
     "zone of a tuple": (lambda: time.strftime("%Z %z", NAIVE.utctimetuple()), "UTC +0000"),
     "constants": (
         lambda: (time.timezone, time.altzone, time.daylight, time.tzname),

@@ -15,6 +15,7 @@ import time
 import urllib.request
 import uuid
 import warnings
+from concurrent import interpreters
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from types import SimpleNamespace
@@ -45,6 +46,9 @@ EFFECTS = {
     "os.system()": lambda at: os.system("true"),
     "Thread.start()": lambda at: threading.Thread(target=int).start(),
     "ThreadPoolExecutor.submit()": lambda at: at.pool.submit(int),
+    "TextIOWrapper.write()": lambda at: print("line", file=at.text, flush=True),
+    "BufferedWriter.write()": lambda at: at.text.buffer.write(b"line"),
+    "interpreters.create()": lambda at: interpreters.create(),
     "input()": lambda at: input(),
 }
 
@@ -57,10 +61,17 @@ def at(tmp_path):
         socket.create_server(("127.0.0.1", 0)) as listener,
         socket.create_connection(listener.getsockname()) as connected,
         ThreadPoolExecutor(1) as pool,
+        file.open("a") as text,
     ):
         pool.submit(int).result()
         yield SimpleNamespace(
-            folder=tmp_path, file=file, listener=listener, connected=connected, pool=pool, opener=opener
+            folder=tmp_path,
+            file=file,
+            listener=listener,
+            connected=connected,
+            pool=pool,
+            text=text,
+            opener=opener,
         )
 
 

@@ -11,9 +11,10 @@ from random import choice
 import pydantic
 import pytest
 
+from raftlog import Context
 from raftlog.core.deployment import Switch, encode_record
 from raftlog.machine.sandbox.calls import OutsideEffect
-from tests.raftlog.machine.sandbox.support import NOW, Host
+from tests.raftlog.machine.sandbox.support import NOW, Host, on_plain_instance
 
 
 class Model(pydantic.BaseModel):
@@ -103,3 +104,17 @@ def test_a_real_log_without_a_secret_gives_no_values_that_could_be_guessed():
     host = Host(secret=b"")
     host.applier.apply(host.log.no_op(encode_record(Switch(None, (), host.applier.gate.code))))
     assert isinstance(host.command(lambda: secrets.token_hex()), OutsideEffect)
+
+
+def test_ids_by_time_sort_in_the_order_of_their_commands():
+    host = Host()
+    entries = [host.entry(*[lambda: [uuid.uuid7(), uuid.uuid7()]] * 20) for _ in range(5)]
+    ids = [each for entry in entries for command in entry for each in command]
+    assert ids == sorted(set(ids))
+    assert {each.time for each in ids} == {NOW // 1000}
+
+
+def test_the_time_of_a_unit_test_reaches_ids_and_stays_in_its_command():
+    for time in (NOW, 3 * NOW, NOW):
+        assert on_plain_instance(uuid.uuid7, Context(log_time=time)).time == time // 1000
+        assert NOW < uuid.uuid7().time * 1000 < 3 * NOW

@@ -2,6 +2,7 @@
 # ruff: noqa: PLW0108
 
 from collections import OrderedDict
+from concurrent import interpreters
 from random import Random
 
 import pytest
@@ -101,3 +102,9 @@ def test_the_constructor_of_frozenset_still_rejects_other_classes(other):
     Replica(Tags)
     with pytest.raises(TypeError):
         frozenset.__new__(other, [1, 2])
+
+
+def test_a_subinterpreter_is_rejected_because_it_would_crash():
+    Replica(Tags)
+    with pytest.raises(RuntimeError, match="use threads or processes"):
+        interpreters.create()

@@ -20,7 +20,8 @@ async def test_a_leader_has_metrics_of_outcomes_durations_and_its_full_disk(worl
     now = sample_values(leader)
     assert (now["leader", "0"], now["leader_changes_total", "0"]) == (1, 1)
     assert (now["calls_total", "command", "ok"], now["calls_total", "query", "ok"]) == (60, 1)
-    assert now["commit_duration_seconds_count", "0"] == now["apply_duration_seconds_count", "0"] == 60
+    assert now["commit_duration_seconds_count", "0"] == 60
+    assert now["apply_duration_seconds_count", "0"] == 61, "the leader's secret is a command too"
     assert 0.0001 < now["commit_duration_seconds_sum", "0"] / 60 < 0.1
     assert now["sync_duration_seconds_count",] >= 3
     assert not any(value for (name, *_), value in now.items() if name == "problem")
