@@ -10,6 +10,7 @@ import json
 import os
 import re
 import resource
+import select
 import signal
 import socket
 import subprocess
@@ -61,7 +62,7 @@ _connections = {}
 """The sockets that report the ends of this process's forks, each with a lock, by process id."""
 _turns = defaultdict(itertools.count)
 _execute_child, _internal_poll = subprocess.Popen._execute_child, subprocess.Popen._internal_poll
-_waitpid = os.waitpid
+_waitpid, _waitid = os.waitpid, os.waitid
 
 
 def install(socket_folder):
@@ -69,7 +70,7 @@ def install(socket_folder):
     global folder  # noqa: PLW0603
     folder = socket_folder
     subprocess.Popen._execute_child = _start if folder else _execute_child
-    subprocess.Popen._internal_poll, os.waitpid = _poll, _wait
+    subprocess.Popen._internal_poll, os.waitpid, os.waitid = _poll, _wait, _wait_for_end
 
 
 def startup_variables(environment):
@@ -189,6 +190,17 @@ def _wait(pid, options):
         return 0, 0
     finally:
         lock.release()
+
+
+def _wait_for_end(kind, pid, options):
+    """Wait without reaping, as asyncio does in a thread before it calls `waitpid` in its loop."""
+    if (fork := _connections.get(pid)) is None:
+        return _waitid(kind, pid, options)
+    poller = select.poll()
+    poller.register(fork[0], select.POLLIN)
+    while _connections.get(pid) is fork and not poller.poll(1000):  # another thread may reap the fork
+        pass
+    return None
 
 
 def _poll(popen, *arguments, **options):
