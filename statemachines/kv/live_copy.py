@@ -340,6 +340,10 @@ class LiveCopy(_Copy):
         self._client = client
 
     async def __aenter__(self) -> Self:
+        loop = asyncio.get_running_loop()
+        # A simulation's loop has its own time. uvloop's time stands still while that loop is blocked.
+        if self._clock is time.monotonic and isinstance(loop, asyncio.BaseEventLoop):
+            self._clock = loop.time
         await self._start(self._client, wait=True)
         self._needs_start = False
         return self

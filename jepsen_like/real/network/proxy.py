@@ -121,7 +121,8 @@ class LoopbackServer(ABC):
         writer.transport.set_write_buffer_limits(0)  # the abort at the end discards buffered data
         task = asyncio.get_running_loop().create_task(serve(), name="connection")
         self._connections[task] = writer
-        task.add_done_callback(lambda _: self._connections.pop(task).transport.abort())
+        task.add_done_callback(lambda _: writer.transport.abort())
+        task.add_done_callback(self._connections.pop)
 
 
 class Proxy(LoopbackServer):

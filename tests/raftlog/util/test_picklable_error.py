@@ -14,7 +14,7 @@ import statemachines
 from raftlog import CallFailed, MachineError, OutOfOrder
 from raftlog.machine.result import Refusal
 
-INSIDE = {"AbortStream", "AnswerBeside", "AnswerLater", "FailpointCrash"}
+INSIDE = {"AbortStream", "AnswerBeside", "AnswerLater", "FailpointCrash", "RestartWanted"}
 """Never leave the process that raises them."""
 
 
