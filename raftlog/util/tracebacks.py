@@ -29,7 +29,10 @@ def traceback_lines(error: BaseException) -> list[str]:
     """Return the printable lines of a traceback, with the exception's causes and a group's members."""
     start = _first_frame_of_user(error.__traceback__)
     try:
-        parts = traceback.format_exception(type(error), error, start)
+        trace = traceback.TracebackException(type(error), error, start, compact=True)
+        while len(trace.stack) > 1 and trace.stack[-1].filename.startswith(_OWN_FOLDER):
+            trace.stack.pop()  # where raftlog has rejected the user's call
+        parts = list(trace.format())
     except BaseException:  # noqa: BLE001 - formatting reads attributes, which run the user's code
         parts = traceback.format_tb(start)
     lines = "".join(parts).splitlines()

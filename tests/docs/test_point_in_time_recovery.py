@@ -3,7 +3,7 @@
 tests/raftlog/archive/test_real_clusters.py follows the section "Undo one command".
 """
 
-import io
+import sys
 from pathlib import Path
 
 import pytest
@@ -14,7 +14,7 @@ from statemachines.sql import Sql, Statement
 from tests.docs.pages import python_blocks
 from tests.docs.placeholders import run_section
 from tests.docs.shop import Shop
-from tests.support.processes import TIMEOUT, succeed
+from tests.support.processes import ROOT, TIMEOUT, program_output, succeed
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -22,7 +22,7 @@ PAGE = "archive"
 
 
 def test_the_past_is_queried_restored_and_replayed(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     place = tmp_path / "archive"
     with (
@@ -54,6 +54,8 @@ def test_the_past_is_queried_restored_and_replayed(
 
     nodes, backup = run_section(PAGE, "restore-a-moment", values)
     assert ("made 3 nodes" in nodes, f"sql as it was before {update.id}" in backup) == (True, True)
-    monkeypatch.setattr("sys.stdin", io.StringIO("continue\n"))
-    _, debugged = run_section(PAGE, "replay-and-debug-commands", values)
+    run_section(PAGE, "replay-and-debug-commands", values)
+    # Only a process of its own can take on the cluster's hash seed, and so run the command itself.
+    debug = [sys.executable, "-m", "raftlog", "history", "debug", delivery.id, "--in", place]
+    debugged = program_output(debug, input="continue\n", cwd=ROOT)
     assert "self.stock[item] = count" in debugged

@@ -36,10 +36,8 @@ def test_nodes_share_a_parent_and_other_programs_have_three_hash_seeds(tmp_path,
     monkeypatch.delenv("PYTHONHASHSEED", raising=False)
     (tmp_path / "seeded.py").write_text("print(hash('text'))")
     serve = "serve", "--data-dir", tmp_path / "data", "--machine", "seeded:Missing"
-    for command, count in (
-        (serve, 1),
-        (("backup", "import", "--machine", "seeded:Missing", tmp_path / "seeded.py", tmp_path / "backup"), 3),
-    ):
+    convert = "backup", "import", tmp_path / "seeded.py", "--to", tmp_path / "new", *serve[3:]
+    for command, count in (serve, 1), (convert, 3):
         runs = [process(*command, environ={"PYTHONPATH": str(tmp_path)}) for _ in range(3)]
         assert len({int(run.out) for run in runs}) == count
 

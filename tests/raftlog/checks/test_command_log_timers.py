@@ -56,7 +56,7 @@ def test_a_timer_that_sets_itself_again_does_not_keep_the_check_from_ending() ->
 @pytest.mark.slow
 def test_timers_that_differ_between_processes_are_found() -> None:
     with pytest.raises(CheckFailed, match="timers or events differ"):
-        check_machine(Shuffled, [encode_call(Shuffled.set_all, list("abcdefgh"))])
+        check_machine(Shuffled, [encode_call(Shuffled.set_all, list("abcdefgh"))], hash_seeds=(1, 2))
 
 
 class Slower(Alarms):

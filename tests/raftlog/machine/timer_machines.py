@@ -1,7 +1,5 @@
 """`Alarms`, a machine for tests of timers: it records when each one has run."""
 
-import sys
-
 from raftlog import Context, Event, Machine, MachineError, command, query
 
 
@@ -59,9 +57,9 @@ class Alarms(Machine, emits=[Rang]):
 
 
 class Shuffled(Alarms):
-    """Sets its timers to a time that differs between processes."""
+    """Sets its timers in the order of a set, which differs between processes."""
 
     @command
     def set_all(self, context: Context, names: list[str]) -> None:
-        for name in names:
-            context.call_after(3_600_000_000 + len(str(sys.orig_argv)), Alarms.ring, name)
+        for name in set(names):
+            context.call_after(3_600_000_000, Alarms.ring, name)

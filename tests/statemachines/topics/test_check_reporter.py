@@ -23,6 +23,7 @@ UNDECODABLE = with_records(Batch.read(batch(b"a", b"b", attributes=1)), b"no gzi
 
 @cluster_test(machine=Topics)
 async def test_lasting_failures_are_reported_until_they_end(world):
+    await asyncio.sleep(0.1)  # the command version rises after the feature level
     host = leader_of(world)
     node = own_node_at(world, host, 0)
     node.advertised = Address("broker", 9092)
