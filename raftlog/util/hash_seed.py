@@ -126,12 +126,14 @@ def read(directory: str | os.PathLike[str]) -> int:
 
 def write(directory: str | os.PathLike[str], seed: int) -> None:
     """Store a seed in a data directory, readable only by the owner. Raises OSError."""
+    from raftlog.util.fsync import sync_file
+
     if read(directory) != seed:
         descriptor = os.open(os.path.join(directory, FILE), os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
         with open(descriptor, "w", encoding="ascii") as file:
             file.write(f"{seed}\n")
             file.flush()
-            os.fsync(descriptor)
+            sync_file(descriptor)
 
 
 def _parse(text: str) -> int:

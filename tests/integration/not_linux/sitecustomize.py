@@ -21,6 +21,7 @@ for module, names in (
 ):
     for name in names.split():
         vars(module).pop(name, None)
+os.process_cpu_count = os.cpu_count
 
 _real_fsync, _real_fcntl, _real_socketpair = os.fsync, fcntl.fcntl, _socket.socketpair
 _real_setrlimit, _real_stat = resource.setrlimit, os.stat

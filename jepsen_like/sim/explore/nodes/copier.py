@@ -184,8 +184,8 @@ PLANS: Final[dict[type, CopyPlan]] = {
             "outdated reason wants_state restored_at agreed differs foreign min_snapshot_index ask_at findings",
         ),
         CopyPlan(Digests, "latest", _aligned=_LOOKUP, _recent=_LOOKUP),
-        CopyPlan(DigestComparison, "_node disputed", _followers=_PEERS),
-        CopyPlan(PeerDigests, "agreed differs mismatch at_disputed_index"),
+        CopyPlan(DigestComparison, "_node disputed _repairs _pause _paused_until", _followers=_PEERS),
+        CopyPlan(PeerDigests, "agreed differs mismatch newest_mismatch verdict at_disputed_index"),
         CopyPlan(
             StateComparison,
             "_begun_at _own_time _unconfirmed",

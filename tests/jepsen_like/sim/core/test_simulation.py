@@ -38,7 +38,7 @@ def run_seed(seed: int) -> Run:
 @pytest.mark.medium
 @pytest.mark.parametrize("batch", few(range(BATCHES), 1, sample=1))
 def test_every_invariant_holds_in_each_run(batch: int) -> None:
-    runs = [run_seed(seed) for seed in range(1 + batch, 1 + SEEDS, BATCHES)]
+    runs = [run_seed(seed) for seed in range(1, 1 + SEEDS) if (seed - 1) * BATCHES // SEEDS == batch]
     counts = sum((Counter(finished.coverage) for finished in runs), Counter[str]())
     seconds = sum(finished.span for finished in runs) / 1_000_000
     assert sum(finished.acknowledged for finished in runs) >= 5 * seconds, "hardly anything was acknowledged"

@@ -12,8 +12,8 @@ import pytest
 from raftlog.machine.tracking import new_values, tripwires
 from raftlog.machine.tracking.object_image import ObjectImage
 from tests.raftlog.machine.tracking.generated import describe
+from tests.raftlog.machine.tracking.scripts import contents, generate_class, run_script
 from tests.raftlog.machine.tracking.support import Node, Rejected, machine_with, then_reject
-from tests.raftlog.machine.tracking.test_state_generated import contents, generate_class, run_script
 from tests.support.seeds import few
 
 
