@@ -4,6 +4,7 @@ import random
 from contextlib import suppress
 
 from raftlog import Context, Machine, Table, command, query
+from raftlog.machine.tracking.value_tree import nodes_in
 from tests.raftlog.machine.tracking.generated import changed, describe, generate_attribute
 from tests.raftlog.machine.tracking.support import Rejected
 
@@ -23,6 +24,21 @@ def run_script(state, types, rng, savepoint, depth=0):
             setattr(state, twin, values[0])
         elif (new := changed(types[name], old := getattr(state, name), rng)) is not old:
             setattr(state, name, new)
+
+
+def spoil(state, types, rng, ending):
+    """Store a mistyped value at any depth, or one node in two places. Return whether the state has a place for that."""
+    name = rng.choice(list(types))
+    nodes = list(nodes_in(getattr(state, name)))
+    if ending == "share":
+        setattr(state, name[:-1] + "xy"[name.endswith("x")], getattr(state, name))
+        return bool(nodes)
+    lists = [node for node in nodes if isinstance(node, list)]
+    if lists:
+        rng.choice(lists).append(1j)
+    else:
+        setattr(state, name, 1j)
+    return True
 
 
 def generate_class(rng, table_chance=0.2):

@@ -23,21 +23,6 @@ from tests.support.seeds import few
 ENDINGS = ["return"] * 8 + ["error", "fault", "query", "query", "mistype", "share"]
 
 
-def spoil(state, types, rng, ending):
-    """Store a mistyped value at any depth, or one node in two places. Return whether the state has a place for that."""
-    name = rng.choice(list(types))
-    nodes = list(nodes_in(getattr(state, name)))
-    if ending == "share":
-        setattr(state, name[:-1] + "xy"[name.endswith("x")], getattr(state, name))
-        return bool(nodes)
-    lists = [node for node in nodes if isinstance(node, list)]
-    if lists:
-        rng.choice(lists).append(1j)
-    else:
-        setattr(state, name, 1j)
-    return True
-
-
 def assert_tracks_exactly_its_nodes(machine, types):
     stored = tracked_state(machine).nodes
     nodes = list(nodes_in(tuple(getattr(machine, name) for name in types)))
