@@ -158,12 +158,12 @@ def test_a_squall_makes_the_network_unreliable_for_its_span() -> None:
 
 @pytest.mark.parametrize("kind", [Crash, Kill, Stop])
 def test_processes_end_and_start_again(kind: type[Crash] | type[Kill] | type[Stop]) -> None:
-    fault = kind(at=EARLY, nodes=("n2",), down=SPAN)
+    fault = kind(at=EARLY, nodes=("n2",), down=SECOND)  # the end of the plan would cut a longer time short
     seen = run_recorded(short_plan(fault))
     assert seen.run.restarts == 1
     ended = seen.first("crash", "has ended").at if kind is Stop else EARLY
     (back,) = seen.between(EARLY, END + 2 * SECOND, "start", lane="n2")
-    assert back.at == ended + SPAN
+    assert back.at == ended + SECOND
     assert not seen.between(ended, back.at, "send", lane="n2")
 
 
