@@ -103,19 +103,20 @@ class StateDigests:
             if forker is None or not traits_of(type(applier.machine)).can_fork:
                 digesting = self._in_thread(state_digest(applier, in_parts=in_parts))
             else:
-                digesting = forker.begin(lambda: _encode(state_digest(applier, in_parts=in_parts)()))
+                forked = forker.begin(lambda: _encode(state_digest(applier, in_parts=in_parts)()))
+                digesting = lambda: forked  # noqa: E731
         except (Exception, LocalFailure) as error:  # noqa: BLE001 - the machine's own code
             self._report_failure(error)
             return
         self._digested = applier.machine
         self._context.start_background(self._report_digest(digesting, applier))
 
-    def _in_thread(self, compute: Callable[[], StateDigest]) -> Awaitable[bytes]:
-        return self._context.offload.run(lambda: _encode(compute()))
+    def _in_thread(self, compute: Callable[[], StateDigest]) -> Callable[[], Awaitable[bytes]]:
+        return lambda: self._context.offload.run(lambda: _encode(compute()))
 
-    async def _report_digest(self, digesting: Awaitable[bytes], applier: Applier) -> None:
+    async def _report_digest(self, digesting: Callable[[], Awaitable[bytes]], applier: Applier) -> None:
         try:
-            digest = msgspec.msgpack.decode(await digesting, type=StateDigest)
+            digest = msgspec.msgpack.decode(await digesting(), type=StateDigest)
             self._context.skipped_checks.clear(_CHECK, self._group)
             if applier.machine is self._digested:
                 self._raft.state_digested(digest, self._context.clock.monotonic())

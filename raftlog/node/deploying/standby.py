@@ -335,7 +335,7 @@ class Standby:
             except OldCodeUnusable as error:
                 attempts += 1
                 if isinstance(error, _Differs) and self._replay is not None:
-                    await self._take_back_events(self._replay)
+                    await self._take_back_events(self._replay.results_to)
                 if not isinstance(error, _Unproved) and await self._has_replaced_damaged_base():
                     return
                 if isinstance(error, _Unproved) or self._replay is None or attempts >= _MAX_ATTEMPTS:
@@ -531,10 +531,10 @@ class Standby:
                 self._published_to = index
             events.add_events(*replay.withheld.popleft())
 
-    async def _take_back_events(self, replay: _Replay) -> None:
-        """Remove the unverified events of a replay that has turned out wrong. They come with a peer's snapshot."""
-        if self._published_to > replay.results_to and self._queue.events is not None:
-            await self._queue.events.take_back(replay.results_to + 1)
+    async def _take_back_events(self, after: Index) -> None:
+        """Remove a failed replay's events after an index. They come with the next replay, or with a peer's snapshot."""
+        if self._published_to > after and self._queue.events is not None:
+            await self._queue.events.take_back(after + 1)
 
     def _check(self, replay: _Replay, entry: Entry, progress: Progress, position: int) -> None:
         """Compare an entry's outcome with the node's own records. The helper has compared it with the log's."""
@@ -869,6 +869,9 @@ class Standby:
             if self._queue.events is not None:
                 await self._queue.events.flush()
             manifest = self._base = await writer.commit(replay.digest)
+        except _STORAGE_ERRORS:
+            await self._take_back_events(replay.trusted_to)  # the next replay may have another outcome
+            raise
         finally:
             if manifest is None:
                 with suppress(DiskError):

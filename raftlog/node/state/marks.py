@@ -181,18 +181,19 @@ class Marks:
         if not has_caught_up:
             return  # nobody waits for the digest of an old mark
         machine, forker = applier.machine, self._context.copies
-        digesting: Awaitable[bytes] | None = None
+        digesting: Callable[[], Awaitable[bytes]] | None = None
         with suppress(*USER_ERRORS):
             can_fork = (
                 forker is not None and forker.is_available and not self._context.runs_state_machine_code
             )
             if forker is not None and can_fork and traits_of(type(machine)).can_fork:
-                digesting = forker.begin(
+                forked = forker.begin(
                     lambda: _encode(self._capture()()), urgent=self._state.constraints.holds_log
                 )
+                digesting = lambda: forked  # noqa: E731
             else:
                 compute = self._capture()
-                digesting = self._context.offload.run(lambda: _encode(compute()))
+                digesting = partial(self._context.offload.run, lambda: _encode(compute()))
         self._context.start_background(self._await_digest(marked, digesting))
 
     def _capture(self) -> Callable[[], int | None]:
@@ -200,10 +201,10 @@ class Marks:
         compute = applier.run_isolated(digest_for_mark, applier.machine)
         return partial(applier.run_isolated, compute)
 
-    async def _await_digest(self, marked: Marked, digesting: Awaitable[bytes] | None) -> None:
+    async def _await_digest(self, marked: Marked, digesting: Callable[[], Awaitable[bytes]] | None) -> None:
         state = None
         with suppress(ForkFailed, LocalFailure):
-            state = None if digesting is None else msgspec.msgpack.decode(await digesting, type=int | None)
+            state = None if digesting is None else msgspec.msgpack.decode(await digesting(), type=int | None)
         if self._applier.gate.marked is marked:
             self._set_own(msgspec.structs.replace(marked, state=state))
 

@@ -154,7 +154,7 @@ async def test_a_salvage_in_other_surroundings_warns(tmp_path, till, monkeypatch
         await salvage(
             source, offline, tmp_path / rate, machine=till, clock=SystemClock(), on_warning=warnings.append
         )
-        assert ["(Till.sell) now leaves another state" in text for text in warnings] == [True] * count
+        assert ["(Till.sell) now writes another value" in text for text in warnings] == [True] * count
 
 
 async def test_a_change_that_moves_keys_is_noticed(tmp_path, till, monkeypatch):
