@@ -200,7 +200,7 @@ def test_a_call_with_objects_as_keys_is_known_by_its_name() -> None:
 def test_a_check_names_the_attribute_that_differs_whatever_its_keys() -> None:
     commands = [encode_call(Theatre.announce, "h", HAMLET), encode_call(Theatre.give, {Seat("a", 1): "ann"})]
     with pytest.raises(CheckFailed, match=r"shows is \.\.\..*Seat\(row='a', number=1\): '-?\d+'}"):
-        check_machine(Theatre, commands)
+        check_machine(Theatre, commands, hash_seeds=(1, 2))
 
 
 @pytest.mark.parametrize("level, kind", [(2, Kind.FAULT), (3, Kind.OK)])
