@@ -130,11 +130,11 @@ async def initialise(
 async def until_serving(operator: Operator, addresses: Sequence[str], timeout: float) -> tuple[str, ...]:
     """Wait until the nodes have a leader and serve.
 
-    Return the addresses of the nodes that still do not serve after `timeout` seconds. Nodes that take turns to restart
-    with the cluster's hash seed are not awaited once another node serves.
+    Return the addresses of the nodes that still do not serve after `timeout` seconds. The nodes must serve in two polls
+    in a row, because a node serves for a moment before it learns that it must restart with the cluster's hash seed.
     """
     now = asyncio.get_running_loop().time
-    deadline = now() + timeout
+    deadline, have_served = now() + timeout, False
     while True:
         answers = await operator.statuses(addresses)
         late = tuple(
@@ -142,10 +142,9 @@ async def until_serving(operator: Operator, addresses: Sequence[str], timeout: f
             for address, answer in answers.items()
             if not (isinstance(answer, StatusReply) and answer.serving)
         )
-        if len(late) < len(answers) and any(map(awaits_restart, answers.values())):
-            return ()
-        if not late or now() >= deadline:
+        if (have_served and not late) or now() >= deadline:
             return late
+        have_served = not late
         await asyncio.sleep(_POLL_SECONDS)
 
 

@@ -112,7 +112,7 @@ class FailedNodes:
         self.round: dict[str, NodeFailure] = {}
         """The failures of the current round, by address."""
         self._full_since: float | None = None
-        """The end of the first of the latest rounds that each met a limit."""
+        """The end of the first of the latest rounds that each met a limit, or deleted events in an outage."""
 
     def clear(self) -> None:
         """Forget all failures, because a node streams the events."""
@@ -132,15 +132,19 @@ class FailedNodes:
             return
         failures, self.round = self.round, {}
         full_since, self._full_since = self._full_since, None
+        full_since = now if full_since is None else full_since
+        absent = [node for node, failure in sorted(failures.items()) if failure == NodeFailure()]
         if oldest := [failure.first for failure in failures.values() if failure.first is not None]:
+            # Most nodes are down and may have the events. Nobody could read the state anew before they return.
+            if 2 * len(absent) > len(nodes) and now - full_since < LIMIT_SECONDS_IN_OUTAGE:
+                self._full_since = full_since
+                return
             raise Compacted(at, min(oldest))
         if denial := next((failure.denial for failure in failures.values() if failure.denial), ""):
             raise SubscriptionRefused(denial)
         limits = [f"{node}: {failure.limit}" for node, failure in sorted(failures.items()) if failure.limit]
         if not limits:
             return
-        absent = [node for node, failure in sorted(failures.items()) if failure == NodeFailure()]
-        full_since = now if full_since is None else full_since
         if now - full_since < (LIMIT_SECONDS_IN_OUTAGE if absent else LIMIT_SECONDS):
             self._full_since = full_since
             return

@@ -24,6 +24,8 @@ async def wait_for_turn(node: Node, operator: Operator) -> None:
     absent_since: dict[NodeId, float] = {}
     was_free = False
     while own in (voters := (membership := node.replica(META_GROUP).membership).quorum.voters):
+        if len(voters) <= 2:
+            return  # any restart interrupts such a cluster, and the sooner the better
         addresses = {each.id: each.client_address for each in membership.members if each.id in voters}
         answers = await operator.statuses(addresses.values(), timeout=settings.election_timeout / 1e6)
         statuses = {

@@ -7,7 +7,7 @@ from raftlog.admin.bootstrap import BootstrapPlan, initialise, until_serving
 from raftlog.cli.invocation import Invocation, json_option, nodes_argument, tls_options
 from raftlog.cli.parameters import Seconds
 
-_TIMEOUT = 10.0
+_TIMEOUT = 30.0
 """Seconds to wait for all nodes to serve before the remaining nodes are reported."""
 
 

@@ -14,6 +14,7 @@ from rich.table import Table
 from rich.text import Text
 
 from raftlog.admin import Forbidden, Operator, StatusReply, Unreachable
+from raftlog.admin.bootstrap import awaits_restart
 from raftlog.admin.deployments import describe_codes, has_only_standbys, known_codes
 from raftlog.admin.group_view import group_views
 from raftlog.admin.node_process import NodeProcess
@@ -173,6 +174,7 @@ async def _until_healthy(operator: Operator, addresses: list[str], deadline: flo
             waiting.report(problem)
         denied = any(isinstance(answer, Forbidden) for answer in answers.values())
         is_ready = all(figures.is_ready(row) for figures, rows in cluster_figures(answers) for row in rows)
+        is_ready &= not any(map(awaits_restart, answers.values()))
         if (
             denied
             or (is_ready and cluster_problem(answers) is None)

@@ -49,6 +49,7 @@ def test_nodes_agree_on_a_secret_seed_and_keep_it_through_crashes_a_join_and_a_r
         nodes = [start(stack, name) for name in names]
         addresses = [node.event("listening")["address"] for node in nodes]
         succeed("init", *addresses)
+        assert all(node["serving"] for node in json.loads(succeed("status", "--json", *addresses))["nodes"])
         with BlockingClient(addresses, deadline=TIMEOUT) as client:
             order = client.call(Rota.plan, NAMES)
             assert client.call(Rota.inherited) == []

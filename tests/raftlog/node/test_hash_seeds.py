@@ -96,6 +96,19 @@ def test_after_an_upgrade_the_followers_restart_in_turn_and_no_write_waits_for_t
     run_cluster(scenario, seed=seed, machine=Tips, nodes=nodes, level=LOGS_SECRETS - 1)
 
 
+def test_one_of_two_voters_restarts_without_waiting_for_a_turn():
+    async def scenario(world):
+        async with restartable(world):
+            follower = await until(
+                lambda: next((host for host in world.hosts if node_of(host).hash_seeds.awaits_restart), None),
+                interval=0.001,
+            )
+            await until(lambda: follower.wanted_hash_seed, timeout=0.02, interval=0.001)
+            await common_seed(world)
+
+    run_cluster(scenario, machine=Tips, nodes=2, level=LOGS_SECRETS - 1)
+
+
 def test_a_leader_without_a_seed_generates_one():
     async def scenario(world):
         async with restartable(world, have_seeds=False):
