@@ -169,6 +169,8 @@ class Standby:
         self._replay: _Replay | None = None
         self._published_to: Index = 0
         """The last entry whose events a replay has added to the node's stream. A retry does not add them again."""
+        self._doubted_to: Index = 0
+        """The last entry for whose failure a replay was repeated."""
         self._tried: Code | None = None
         self._own_turn_after: Index = 0
         self._searched_to: Index = 0
@@ -411,6 +413,7 @@ class Standby:
                 and self.crossing is not None
                 and self.crossing.at.index == replay.index
             ):
+                self._doubt_once(replay)
                 await self._cross(self.crossing, replay)
             elif (rounds >= _MAX_CATCH_UP_ROUNDS or not has_entries) and self._is_round_due(replay):
                 await self._rehearse(replay.helper.write(), replay.index)
@@ -429,6 +432,12 @@ class Standby:
         if await self._take_own_turn():
             return None
         return replay.next_code
+
+    def _doubt_once(self, replay: _Replay) -> None:
+        """Make a leader repeat a replay with an unconfirmed failure, because its state will overrule all others."""
+        if self._replica.raft.leads and replay.doubtful_at > max(replay.results_to, self._doubted_to):
+            self._doubted_to = replay.doubtful_at
+            raise OldCodeUnusable(f"entry {replay.doubtful_at} has a failure that may be this host's alone")
 
     async def _open(self, code: Code | None) -> _Replay:
         """Start a helper at the base snapshot. With None, the node's own class stands in for the old code."""

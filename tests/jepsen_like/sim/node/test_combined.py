@@ -30,6 +30,7 @@ from raftlog.machine.result import Kind, Result
 from raftlog.machine.sandbox import calls
 from raftlog.machine.tracking.commit import Commit
 from raftlog.machine.tracking.undo_log import UndoLog
+from raftlog.node.deploying.standby import Standby
 from statemachines.kv.history import History
 from statemachines.topics.compaction import Compactor
 from statemachines.topics.partition import Partition
@@ -153,6 +154,16 @@ def test_watches_outlive_the_faults_of_combined_seeds(seed: int) -> None:
     result = run(draw(seed, "node"))
     assert result.outcome == "passed", f"seed {seed}: {result.oracle}: {result.problem}"
     assert {"event/watched-after-reconnection", "event/watched-after-recovery"} <= set(result.coverage)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed, repeats", [(1001000146, True), (1000600002, False)])
+def test_a_local_failure_in_a_leaders_helper_reaches_no_client(seed, repeats, monkeypatch):
+    """Without the repeated replay, the second seed publishes the failure's events, and then finds its disk full."""
+    if not repeats:
+        monkeypatch.setattr(Standby, "_doubt_once", lambda *_: None)
+    result = run(draw(seed, "node"))
+    assert result.outcome == "passed", result.problem
 
 
 @pytest.mark.slow
