@@ -87,7 +87,8 @@ def _several(kind, rng):
 
 def _change_item(container, key, item, rng):
     """Change an item, and store it only if it is another object, so that a change in place stands alone."""
-    if (new := changed(item, old := container[key], rng)) is not old or rng.random() < 0.2:
+    new = changed(item, old := container[key], rng)
+    if rng.random() < 0.2 or new is not old:  # draw in any case: a float has another identity after a restore
         container[key] = new
 
 
@@ -349,7 +350,8 @@ def record_of(maker, fields):
             value.unset = INT.make(rng)  # a field that was not set, or an extra field
             getattr(value, "_seen", []).append(INT.make(rng))
             return value
-        if (new := changed(kind, old := getattr(value, name), rng)) is old:
+        new = changed(kind, old := getattr(value, name), rng)
+        if new is old and not isinstance(new, float | str):  # a restore gives those another identity
             return value
         if rng.random() < 0.3:
             return _replaced(value, name, new)
