@@ -3,7 +3,7 @@
 - `forking` makes `subprocess.Popen` ask for a fork. Forks do the same, so their own nodes and workers are cheap too.
 - `parents` is the program that imports and forks. All workers of a pytest run share it.
 
-Tests marked `new_interpreters`, and all tests on other versions of Python, start their programs as users do.
+Tests marked `new_interpreters` start their programs as users do.
 """
 
 import os
