@@ -185,5 +185,5 @@ def test_until_serving_returns_the_nodes_that_are_late() -> None:
         each.serving = True
     operator = FakeOperator(SILENT, slow, slow, serving)
     assert run(until_serving(cast(Operator, operator), list(serving), 10)) == ()
-    assert operator.asked == 4
+    assert operator.asked == 5, "the nodes serve in two polls in a row"
     assert run(until_serving(cast(Operator, FakeOperator(slow)), list(slow), 10)) == ("h2:1",)

@@ -48,7 +48,7 @@ EFFECTS = {
     "ThreadPoolExecutor.submit()": lambda at: at.pool.submit(int),
     "TextIOWrapper.write()": lambda at: print("line", file=at.text, flush=True),
     "BufferedWriter.write()": lambda at: at.text.buffer.write(b"line"),
-    "interpreters.create()": lambda at: interpreters.create(),
+    "Interpreter.exec()": lambda at: interpreters.get_current().exec("pass"),
     "input()": lambda at: input(),
 }
 
