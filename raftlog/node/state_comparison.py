@@ -5,6 +5,7 @@ The leader requests a comparison once an hour.
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -99,9 +100,10 @@ class StateDigests:
     def _begin(self, applier: Applier, *, in_parts: bool) -> None:
         """Freeze the current state by capture or fork, and compute its digest in the background."""
         forker = None if self._context.runs_state_machine_code else self._forker
+        digesting: Callable[[], Awaitable[bytes]]
         try:
             if forker is None or not traits_of(type(applier.machine)).can_fork:
-                digesting = self._in_thread(state_digest(applier, in_parts=in_parts))
+                digesting = partial(self._in_thread, state_digest(applier, in_parts=in_parts))
             else:
                 forked = forker.begin(lambda: _encode(state_digest(applier, in_parts=in_parts)()))
                 digesting = lambda: forked  # noqa: E731
@@ -111,8 +113,8 @@ class StateDigests:
         self._digested = applier.machine
         self._context.start_background(self._report_digest(digesting, applier))
 
-    def _in_thread(self, compute: Callable[[], StateDigest]) -> Callable[[], Awaitable[bytes]]:
-        return lambda: self._context.offload.run(lambda: _encode(compute()))
+    def _in_thread(self, compute: Callable[[], StateDigest]) -> Awaitable[bytes]:
+        return self._context.offload.run(lambda: _encode(compute()))
 
     async def _report_digest(self, digesting: Callable[[], Awaitable[bytes]], applier: Applier) -> None:
         try:
