@@ -63,7 +63,16 @@ async def test_a_node_with_a_fresh_directory_waits_and_tells_clients_what_to_do(
             await call(address, "add", 1)
         assert refused.value.code is grpc.StatusCode.FAILED_PRECONDITION
         with pytest.raises(LinkBroken, match="run `raftlog init`"):
-            await GrpcDialer().dial(address)
+            await dial_and_receive(address)
+
+
+async def dial_and_receive(address: str) -> None:
+    """On a busy host, gRPC may report a rejected stream's status only after its empty metadata."""
+    link = await GrpcDialer().dial(address)
+    try:
+        await link.receive()
+    finally:
+        await link.close()
 
 
 @pytest.mark.medium
