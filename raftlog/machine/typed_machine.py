@@ -370,12 +370,9 @@ class Machine(StateMachine):
         """Return why a call matches no method, naming the method and the argument, or None if the call is valid."""
         table = self._queries if query else self._commands
         try:
-            if table.skips_unknown and len(body) >= _MIN_DEEP_BYTES:
-                if is_nested_deeper(body, _MAX_DEPTH):
-                    raise RecursionError
-                table.decode(body)
-            else:
-                table.decode(body)
+            if table.skips_unknown and len(body) >= _MIN_DEEP_BYTES and is_nested_deeper(body, _MAX_DEPTH):
+                raise RecursionError
+            table.decode(body)
         except UnknownZone as error:
             return f"{INVALID_ARGUMENT}ZoneInfo: {error}"
         except RecursionError:

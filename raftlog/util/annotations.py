@@ -1,7 +1,7 @@
 """Reads the annotations and signatures of users' code, whose types may be imported only under `if TYPE_CHECKING:`.
 
-Such annotations need no quotes, and `inspect` raises NameError for them. A test therefore
-allows its functions only here.
+Such annotations need no quotes, and `inspect` raises NameError for them. A test therefore allows its functions
+only here.
 """
 
 import ast
