@@ -163,9 +163,7 @@ def archive_and_restore(
 
 def _put_two(client: BlockingClient, number: int) -> None:
     pairs = [(f"k{number % 500}", os.urandom(200)), ("last", b"%d" % number)]
-    for outcome in client.call_many(KeyValue.put, pairs):
-        if isinstance(outcome, Exception):
-            raise outcome
+    client.call_many(KeyValue.put, pairs)
 
 
 class _Archivers:

@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 
 from raftlog import Client, Level, TlsFiles
-from raftlog.client.outcome import Ok
 from statemachines.kv import IfVersion, KeyValue, Put
 
 
@@ -39,8 +38,7 @@ class RaftlogTarget:
         assert result.succeeded, f"{first} is not there"
 
     async def put_many(self, pairs: Sequence[tuple[str, bytes]]) -> None:
-        outcomes = await self._client.call_many(KeyValue.put, pairs)
-        assert all(isinstance(outcome, Ok) for outcome in outcomes), outcomes
+        await self._client.call_many(KeyValue.put, pairs)
 
     async def close(self) -> None:
         await self._client.__aexit__(None, None, None)

@@ -135,7 +135,7 @@ class Store(Subject):
             began = self._cpu_seconds()
             for _ in range(_BATCHES):
                 numbers = self.rng.choices(range(entries), k=_BATCH)
-                outcomes = await client.call_many(self.machine.pay, [(number,) for number in numbers])
+                outcomes = await client.outcomes(self.machine.pay, [(number,) for number in numbers])
                 for number, outcome in zip(numbers, outcomes, strict=True):
                     self._check(number, outcome.value if isinstance(outcome, Ok) else outcome)
             return (self._cpu_seconds() - began) / (_BATCH * _BATCHES) * 1e6

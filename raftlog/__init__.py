@@ -2,8 +2,8 @@
 
 The public API, by task:
 
-- Call a cluster: `Client`, `BlockingClient`, `ClientLimits`, `TlsFiles`, `Ok`, `Outcome`, `Level`, `Health`
-  (`raftlog docs client`).
+- Call a cluster: `Client`, `BlockingClient`, `ClientLimits`, `TlsFiles`, `Ok`, `Outcome`, `Level`, `Health`,
+  `BatchError` (`raftlog docs client`).
 - Write a state machine: `Machine`, `SqlMachine`, `command`, `query`, `Context`, `MachineError` (`raftlog docs
   state-machines`).
 - Keep a state larger than memory: `Table`, `TableLimitExceeded` (`raftlog docs tables`).
@@ -56,6 +56,7 @@ if TYPE_CHECKING:
     from raftlog.cli.invocation import Invocation
     from raftlog.cli.parameters import RetentionLimit, Seconds
     from raftlog.client import (
+        BatchError,
         BlockingCalls,
         BlockingClient,
         Client,
@@ -161,8 +162,8 @@ else:  # A module is imported when one of its names is used: `raftlog --help` ne
         "raftlog.cli.invocation": "Invocation",
         "raftlog.cli.parameters": "RetentionLimit Seconds",
         "raftlog.client": """
-            BlockingCalls BlockingClient Client ClientLimits Compacted HistoryChanged Level Ok Outcome
-            Subscription SubscriptionRefused TooManySubscribers disconnected
+            BatchError BlockingCalls BlockingClient Client ClientLimits Compacted HistoryChanged Level Ok
+            Outcome Subscription SubscriptionRefused TooManySubscribers disconnected
         """,
         "raftlog.client.health": "Health",
         "raftlog.client.query_watch": "QueryWatch",
@@ -241,6 +242,7 @@ __all__ = [
     "ArchiveError",
     "AttachedMatch",
     "BadCommand",
+    "BatchError",
     "BindsToSessions",
     "BlockingCalls",
     "BlockingClient",

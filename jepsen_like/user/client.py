@@ -18,10 +18,10 @@ from raftlog.checks.formatting import short_repr
 from raftlog.client import Client
 from raftlog.client.methods import Calls
 from raftlog.client.query_watch import QueryWatch
-from raftlog.machine.call_errors import CallFailed
+from raftlog.machine.call_errors import CallFailed, CallUnknown
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method, QueryMethod, QueryWithErrors
-from raftlog.machine.result import Kind, Refusal, Result
+from raftlog.machine.result import Refusal, Result
 from raftlog.machine.serialization import map_deep
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import MalformedCall, fits_any_shard, shard_of
@@ -240,15 +240,20 @@ class SimulatedClient:
     async def _call_raw(self, run: Callable[[Client], Awaitable[Result]], *, writes: bool) -> Result:
         caller: Caller = await self._connect()
         self.pending_calls += 1
+        may_have_applied = is_acknowledged = True
         try:
-            result = await run(caller.client)
+            return await run(caller.client)
+        except CallFailed:
+            may_have_applied = is_acknowledged = False
+            raise
+        except CallUnknown, asyncio.CancelledError:
+            is_acknowledged = False
+            raise
         finally:
             self.pending_calls -= 1
-        may_have_applied = result.kind is not Kind.FAILED
-        self.acknowledged += may_have_applied and result.kind is not Kind.UNKNOWN
-        if self._operation is not None:
-            self._operation.touched |= writes and may_have_applied
-        return result
+            self.acknowledged += is_acknowledged
+            if self._operation is not None:
+                self._operation.touched |= writes and may_have_applied
 
     @contextmanager
     def operation(self, f: str, argument: object = None) -> Iterator[Operation]:

@@ -4,9 +4,8 @@ from typing import TYPE_CHECKING
 
 from raftlog.cli.exit_codes import CommandFailed
 from raftlog.core.ids import META_GROUP
-from raftlog.machine.call_errors import CallError, call_error
+from raftlog.machine.call_errors import BadCommand, CallError
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine
-from raftlog.machine.result import Kind
 from raftlog.machine.state_machine import GROUPS
 from raftlog.transport.client.consistency import Level
 
@@ -22,12 +21,12 @@ def read_directory(client: "BlockingCalls", level: Level = Level.LINEARIZABLE) -
     Raises:
         CallError: the list cannot be read.
     """
-    result = client.options(machine=GROUPS, level=level).read(b"")
-    if result.kind is Kind.OK:
-        return MachineDirectory.decode(result.body)
-    if result.kind is Kind.BAD_COMMAND:
+    try:
+        return MachineDirectory.decode(client.options(machine=GROUPS, level=level).read(b"").body)
+    except BadCommand:
         return None
-    raise call_error("the list of state machines", result)
+    except CallError as error:
+        raise type(error)("the list of state machines", error.refusal) from None
 
 
 def runs_only(client: "BlockingCalls", kind: str) -> bool:

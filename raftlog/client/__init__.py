@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from raftlog.client.client import Client
     from raftlog.client.methods import Calls, Proxy
     from raftlog.client.options import ClientLimits, Limits
-    from raftlog.client.outcome import Failed, Ok, Outcome, Unknown
+    from raftlog.client.outcome import BatchError, Failed, Ok, Outcome, Unknown
     from raftlog.client.pipeline import Pipeline
     from raftlog.client.subscription import Batch, Subscription, disconnected
     from raftlog.client.subscription_errors import (
@@ -37,6 +37,7 @@ else:  # nodes and `raftlog cluster` need only a few of the modules
         __name__,
         {
             "Batch": "raftlog.client.subscription",
+            "BatchError": "raftlog.client.outcome",
             "BlockingCalls": "raftlog.client.blocking",
             "BlockingClient": "raftlog.client.blocking",
             "Calls": "raftlog.client.methods",
@@ -61,6 +62,7 @@ else:  # nodes and `raftlog cluster` need only a few of the modules
 
 __all__ = [
     "Batch",
+    "BatchError",
     "BlockingCalls",
     "BlockingClient",
     "Calls",

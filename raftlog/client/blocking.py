@@ -21,7 +21,7 @@ from raftlog.client.health import Health
 from raftlog.client.loop_thread import ClientEnded, ClientThread, ClientThreads
 from raftlog.client.methods import Calls, MachineProxy, outcome_of
 from raftlog.client.options import ClientLimits
-from raftlog.client.outcome import Outcome
+from raftlog.client.outcome import Ok, Outcome
 from raftlog.client.pipeline import Pipeline
 from raftlog.client.subscription import Batch, Subscription, poll_until
 from raftlog.client.tracing import API_MODULE, CallSpan, is_tracing
@@ -122,15 +122,20 @@ class BlockingCalls:
         """Run a command or query, and return `Ok(result)` or the error as a value instead of raising."""
         return outcome_of(method, self._result_of(method, encode_call(method, *args, **kwargs)))
 
-    def call_many(
-        self, method: Method[..., ..., R], arguments: Sequence[tuple[Any, ...]]
-    ) -> list[Outcome[R]]:
-        """Call a method once per argument tuple, concurrently, and return the outcomes in argument order.
+    def call_many(self, method: Method[..., ..., R], arguments: Sequence[tuple[Any, ...]]) -> list[Ok[R]]:
+        """Call a method once per argument tuple, concurrently, like `Calls.call_many`.
+
+        Raises:
+            BatchError: at least one call did not succeed. Its `outcomes` say which calls took effect.
 
         Example:
-            outcomes = client.call_many(Counter.add, [(1,), (2,), (3,)])
+            client.call_many(Counter.add, [(1,), (2,), (3,)])
         """
         return self._run(self._calls().call_many(method, arguments))
+
+    def outcomes(self, method: Method[..., ..., R], arguments: Sequence[tuple[Any, ...]]) -> list[Outcome[R]]:
+        """Send calls like `call_many`, and return each call's `Ok` or error as a value instead of raising."""
+        return self._run(self._calls().outcomes(method, arguments))
 
     @overload
     def machine(self, machine: str) -> Self: ...
@@ -150,11 +155,11 @@ class BlockingCalls:
         return BlockingProxy(self.call, machine)
 
     def execute(self, body: bytes) -> Result:
-        """Run a command of a state machine that takes raw bytes. The result's kind says whether it was applied."""
+        """Run a command of a state machine that takes raw bytes, like `Calls.execute`."""
         return self._run(self._calls().execute(body))
 
     def read(self, body: bytes) -> Result:
-        """Run a query of a state machine that takes raw bytes."""
+        """Run a query of a state machine that takes raw bytes, like `Calls.read`."""
         return self._run(self._calls().read(body))
 
 

@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from copy import copy
 from functools import partial
+from itertools import batched
 from sys import modules
 from typing import Any, ParamSpec, Self, TypeVar, overload
 
@@ -15,13 +16,13 @@ from raftlog.client.dial_queue import place_to_read
 from raftlog.client.engine import Engine
 from raftlog.client.engine.blocking_attempts import RunOnLoop
 from raftlog.client.engine.pending_calls import COMMAND, SPLIT_MEANWHILE, CallState, PendingCall
-from raftlog.client.outcome import Ok, Outcome
+from raftlog.client.outcome import Ok, Outcome, require_ok
 from raftlog.client.router import Router, Routes
 from raftlog.client.tracing import API_MODULE, CallSpan, is_tracing
 from raftlog.core.entry import KeyId
 from raftlog.core.ids import GroupId
 from raftlog.machine.builtin.sessions import NOT_RUN
-from raftlog.machine.call_errors import CallError, CallFailed, CallUnknown, MachineFault
+from raftlog.machine.call_errors import CallError, CallFailed, CallUnknown, MachineFault, call_error
 from raftlog.machine.calls import (
     check_unconverted,
     decode_result,
@@ -47,7 +48,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 CALLS_PER_CHUNK = 4_096
-"""The number of calls that `call_many` encodes and queues at a time."""
+"""The number of calls that `call_many` queues at a time."""
 
 
 USER_MACHINE = 1
@@ -341,29 +342,43 @@ class Calls:
 
     async def call_many(
         self, method: Method[..., ..., R], arguments: Sequence[tuple[Any, ...]]
-    ) -> list[Outcome[R]]:
-        """Call a method once per argument tuple, and return the outcomes in argument order.
+    ) -> list[Ok[R]]:
+        """Call a method once per argument tuple, and return an `Ok` with each result, in argument order.
 
         The calls may be applied in any order, and each is much cheaper than a separate `call`. They are sent in
-        chunks of 4,096, and the deadline applies to each chunk.
+        chunks of 4,096, and the deadline applies to each chunk. A call that fails does not stop the other calls.
 
         Raises:
-            TypeError: some arguments do not match the method's signature. Earlier chunks may have been sent.
+            BatchError: at least one call did not succeed. Its `outcomes` say which calls took effect.
+            TypeError, InvalidArgument: some arguments do not match the method. Nothing was sent.
             ValueError: the view has an idempotency key, which stands for a single command.
 
         Example:
-            outcomes = await client.call_many(Counter.add, [(1,), (2,), (3,)])
+            await client.call_many(Counter.add, [(1,), (2,), (3,)])
         """
-        outcomes: list[Outcome[R]] = []
+        outcomes = await self.outcomes(method, arguments)
+        return require_ok(method.call.where, outcomes)
+
+    async def outcomes(
+        self, method: Method[..., ..., R], arguments: Sequence[tuple[Any, ...]]
+    ) -> list[Outcome[R]]:
+        """Send calls like `call_many`, and return each call's `Ok` or error as a value instead of raising `BatchError`.
+
+        Example:
+            outcomes = await client.outcomes(Shop.sell, [("tea",), ("milk",)])
+            sold = [isinstance(outcome, Ok) for outcome in outcomes]
+        """
         level = self._query_level() if is_query(method) else COMMAND
         if self._key and level is COMMAND:
             raise ValueError(
                 "an idempotency key stands for one command: use `call`, with a key for each command"
             )
-        for start in range(0, len(arguments), CALLS_PER_CHUNK):
-            bodies = [encode_call(method, *args) for args in arguments[start : start + CALLS_PER_CHUNK]]
-            with CallSpan(method.call, len(bodies)) as span:
-                span.record(results := await self._run_bulk(bodies, level, method.call))
+        # Encode all calls first: an error that followed the first chunk would hide that chunk's outcomes.
+        bodies = [encode_call(method, *args) for args in arguments]
+        outcomes: list[Outcome[R]] = []
+        for chunk in batched(bodies, CALLS_PER_CHUNK, strict=False):
+            with CallSpan(method.call, len(chunk)) as span:
+                span.record(results := await self._run_bulk(chunk, level, method.call))
             outcomes += [outcome_of(method, result) for result in results]
         return outcomes
 
@@ -394,12 +409,16 @@ class Calls:
         return view
 
     async def execute(self, body: bytes) -> Result:
-        """Run a command of a state machine that takes raw bytes. The result's kind says whether it was applied."""
-        return await self._run(body, COMMAND, None)
+        """Run a command of a state machine that takes raw bytes, and return its result of kind `OK` or `ERROR`.
+
+        Raises:
+            MachineFault, CallFailed, CallUnknown: as for `call`.
+        """
+        return _require_response("execute", await self._run(body, COMMAND, None))
 
     async def read(self, body: bytes) -> Result:
-        """Run a query of a state machine that takes raw bytes."""
-        return await self._run(body, self._query_level(), None)
+        """Run a query of a state machine that takes raw bytes. The result and the errors are those of `execute`."""
+        return _require_response("read", await self._run(body, self._query_level(), None))
 
     def _query_level(self) -> Level:
         return self._level
@@ -594,6 +613,12 @@ async def probe_encoded(calls: Calls, method: Call, body: bytes, *, key_alias: K
     if isinstance(found := await calls._find_engines(None, b"", expires_at), Result):
         return found
     return await calls._probe(body, method, expires_at) or WAS_SPLIT
+
+
+def _require_response(where: str, result: Result) -> Result:
+    if result.kind in (Kind.OK, Kind.ERROR):
+        return result
+    raise call_error(where, result)
 
 
 def _now() -> float:

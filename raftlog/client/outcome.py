@@ -1,11 +1,13 @@
-"""The outcome of a call as a value, which `Calls.outcome` and `Calls.call_many` return instead of raising errors."""
+"""The outcome of a call as a value, which `Calls.outcome` and `Calls.outcomes` return instead of raising errors."""
 
-from typing import TypeAlias, TypeVar
+from collections.abc import Sequence
+from typing import Any, TypeAlias, TypeVar
 
 import msgspec
 
 from raftlog.machine.call_errors import CallError, CallFailed, CallUnknown
 from raftlog.machine.errors import MachineError
+from raftlog.machine.result import Refusal
 
 R = TypeVar("R")
 
@@ -30,3 +32,43 @@ Unknown: TypeAlias = CallUnknown
 
 Outcome: TypeAlias = Ok[R] | MachineError | CallError
 """The outcome of a call: `Ok`, a `MachineError` that the state machine raised, or a `CallError` such as `Failed`."""
+
+
+class BatchError(CallError):
+    """At least one call of `call_many` did not succeed, and the other calls may have taken effect.
+
+    The error is neither a `CallFailed` nor a `CallUnknown`, because each call has its own outcome. Repeating the whole
+    batch would apply the successful commands twice.
+
+    Example:
+        try:
+            await client.call_many(Counter.add, arguments)
+        except BatchError as error:
+            pairs = zip(arguments, error.outcomes)
+            safe_to_repeat = [each for each, outcome in pairs if isinstance(outcome, CallFailed)]
+    """
+
+    outcomes: Sequence[Outcome[Any]] = ()
+    """The `Ok` or the error of every call, in argument order."""
+
+    @property
+    def timed_out(self) -> bool:
+        """Whether any call ended because its deadline passed."""
+        return any(isinstance(outcome, CallError) and outcome.timed_out for outcome in self.outcomes)
+
+
+def require_ok[R](method: str, outcomes: Sequence[Outcome[R]]) -> list[Ok[R]]:
+    """Return the outcomes of a batch if all calls succeeded, and raise `BatchError` otherwise."""
+    succeeded = [outcome for outcome in outcomes if isinstance(outcome, Ok)]
+    if len(succeeded) == len(outcomes):
+        return succeeded
+    index, first = next((index, each) for index, each in enumerate(outcomes) if not isinstance(each, Ok))
+    unknown = sum(isinstance(outcome, CallUnknown) for outcome in outcomes)
+    reason = (
+        f"of {len(outcomes):,} calls, {len(succeeded):,} succeeded, {len(outcomes) - len(succeeded) - unknown:,} "
+        f"failed and {unknown:,} may have been applied; the error's `outcomes` say which. "
+        f"The call at index {index} raised {type(first).__name__}: {first}"
+    )
+    error = BatchError(method, Refusal(reason))
+    error.outcomes = outcomes
+    raise error from first

@@ -19,8 +19,7 @@ from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.cli.machine_choice import read_directory
 from raftlog.client.blocking import BlockingCalls, BlockingClient
 from raftlog.machine.atomic.paging import PAGE_ROWS, JsonRow, PageQuery, TablePage
-from raftlog.machine.call_errors import call_error
-from raftlog.machine.result import Kind
+from raftlog.machine.call_errors import BadCommand
 from raftlog.util.text import printable
 from raftlog.util.units import format_size
 
@@ -140,12 +139,9 @@ def _rows_of(shard: str, calls: BlockingCalls, asked: PageQuery) -> Iterator[tup
 
 
 def _read_page(shard: str, calls: BlockingCalls, asked: PageQuery) -> TablePage:
-    result = calls.read(asked.encode_call())
-    if result.kind not in (Kind.OK, Kind.BAD_COMMAND):
-        raise call_error(f"the tables of {shard}", result)
     try:
-        return TablePage.decode_result(result.body if result.kind is Kind.OK else b"")
-    except ValueError:  # a byte-level state machine may return anything
+        return TablePage.decode_result(calls.read(asked.encode_call()).body)
+    except BadCommand, ValueError:  # a byte-level state machine may return anything
         raise CommandFailed(f"{shard} has no tables: only a class with a raftlog.Table has") from None
 
 

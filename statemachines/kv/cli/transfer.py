@@ -340,7 +340,7 @@ def _write_parts(client: BlockingClient, parts: Sequence[list[Put]]) -> list[Put
     """Write each part with one command. Return the keys of the parts that may succeed if they are divided."""
     rejected: list[Put] = []
     for part, outcome in zip(
-        parts, client.call_many(KeyValue.put_many, [(part,) for part in parts]), strict=True
+        parts, client.outcomes(KeyValue.put_many, [(part,) for part in parts]), strict=True
     ):
         if (
             isinstance(outcome, CallFailed)

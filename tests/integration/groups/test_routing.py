@@ -7,7 +7,6 @@ import pytest
 from raftlog import CallFailed, Ok, SubscriptionRefused
 from raftlog.machine.builtin.groups import Groups
 from raftlog.machine.calls import encode_call
-from raftlog.machine.result import Kind
 from raftlog.testing.client_link import SimDialer
 from tests.integration.groups.machines import (
     Notes,
@@ -200,7 +199,7 @@ async def test_client_stops_asking_for_a_session_in_a_group_that_has_ended(world
 async def test_clients_cannot_change_the_list(world: SimulatedCluster) -> None:
     group = await add_machine(world, "purse", Purse)
     async with client_of(world, "c") as client:
-        result = await client.options(machine=2).execute(encode_call(Groups.remove, group))
-    assert result.kind is Kind.FAILED
+        with pytest.raises(CallFailed):
+            await client.options(machine=2).execute(encode_call(Groups.remove, group))
     await asyncio.sleep(1)
     assert leader_in(world, group) is not None

@@ -40,7 +40,7 @@ from tests.support.polling import until
 async def test_calls_go_to_the_shard_of_their_key(world):
     await add_placed(world, "carts", Carts, shards=3, replicas=2)
     async with client_of(world, "c", world.hosts[:1]) as client:
-        *added, bad = await client.call_many(Carts.add, [*zip(USERS), (1.5,)])
+        *added, bad = await client.outcomes(Carts.add, [*zip(USERS), (1.5,)])
         assert added == [Ok(1)] * 12
         assert isinstance(bad, BadCommand)
         for user in USERS:
@@ -77,7 +77,7 @@ async def test_calls_that_belong_to_no_shard_or_to_another_are_rejected(world):
         with pytest.raises(LookupError, match="its own log"):
             Level.at_least(client.machine("carts").reflected)
         for method in (Carts.add, Carts.size):
-            wrong, right = await client.machine("carts.1").call_many(method, [(IN_SHARD[0],), (IN_SHARD[1],)])
+            wrong, right = await client.machine("carts.1").outcomes(method, [(IN_SHARD[0],), (IN_SHARD[1],)])
             assert "in shard 0, not in shard 1" in str(wrong)
             assert right == Ok(1)
         assert await client.call(Carts.total) == 1
@@ -89,7 +89,7 @@ async def test_a_pipeline_stops_at_a_command_for_another_shard(world):
     async with client_of(world, "c") as client:
         for own in (IN_SHARD[1], IN_SHARD[2]):  # the first pipeline starts without the directory
             async with client.pipeline() as pipeline:
-                outcomes = await pipeline.call_many(Carts.add, [(own,), (own,), (IN_SHARD[0],), (own,)])
+                outcomes = await pipeline.outcomes(Carts.add, [(own,), (own,), (IN_SHARD[0],), (own,)])
             assert outcomes[:2] == [Ok(1), Ok(2)]
             assert all(isinstance(outcome, CallFailed) for outcome in outcomes[2:])
         async with client.pipeline() as pipeline:

@@ -92,7 +92,7 @@ async def test_a_merged_query_does_not_fail_its_batch_in_the_healthy_shards(worl
     await add_placed(world, "store", KeyValue, shards=3, replicas=1)
     await group_leader(world, 1).stop()
     async with client_of(world, "c") as client:
-        healthy, merged = await client.call_many(KeyValue.count, [(f"{{{IN_SHARD[1]}}}",), ("",)])
+        healthy, merged = await client.outcomes(KeyValue.count, [(f"{{{IN_SHARD[1]}}}",), ("",)])
         assert healthy == Ok(0)
         assert isinstance(merged, CallFailed)
 

@@ -56,7 +56,7 @@ class ModelRun:
     async def send_commands(self, client) -> None:
         for _ in range(self.batches):
             programs = [model.generate(self.random, 2) for model in self.models.values()]
-            for program, outcome in zip(programs, await client.call_many(Shelves.run, programs), strict=True):
+            for program, outcome in zip(programs, await client.outcomes(Shelves.run, programs), strict=True):
                 self.models[program.key], expected = self.models[program.key].after(program)
                 has_failed = isinstance(outcome, Exception)
                 assert outcome_of(outcome if has_failed else outcome.value) == expected, program

@@ -263,7 +263,7 @@ async def test_commands_that_fail_only_on_a_copy_have_not_passed(world):
         assert plan.warnings[0] == plan.failed[0]
 
         await begin_trial(members, "till", 2)
-        await client.call_many(Till.sell, [(HERE, 1), (HERE, 0)])
+        await client.outcomes(Till.sell, [(HERE, 1), (HERE, 0)])
         assert await findings(members, "till") == {}
         with only_live:
             assert not (await plan_split(members, "till", 2)).failed  # the trial has seen the command succeed

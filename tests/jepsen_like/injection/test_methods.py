@@ -26,7 +26,7 @@ async def seconds_of(call):
 
 async def lost_calls(cluster, app, client, total):
     async with app.lose_request(), app.lose_response():
-        outcomes = await client.options(deadline=5).call_many(Tally.add, [(1,), (10,), (100,)])
+        outcomes = await client.options(deadline=5).outcomes(Tally.add, [(1,), (10,), (100,)])
     assert [isinstance(outcome, CallUnknown) for outcome in outcomes] == [True, True, False]
     assert await client.call(Tally.read) == total + 110
     with pytest.raises(FaultMissed, match="its calls were read"):
@@ -59,7 +59,7 @@ async def a_loss_survives_the_move_to_the_leader(cluster, app, client, total):
 
 async def a_share_is_lost(cluster, app, client, total):
     async with app.lose_request(Tally.add, share=0.5):
-        outcomes = await client.options(deadline=3).call_many(Tally.add, [(1,)] * 60)
+        outcomes = await client.options(deadline=3).outcomes(Tally.add, [(1,)] * 60)
     lost = sum(isinstance(outcome, CallUnknown) for outcome in outcomes)
     assert 5 < lost < 55
     assert await client.call(Tally.read) == total + 60 - lost

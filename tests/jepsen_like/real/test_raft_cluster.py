@@ -193,7 +193,7 @@ def test_a_seed_repeats_the_lost_calls(tmp_path: Path) -> None:
             with (app := cluster.application()).client(deadline=60) as client:
                 client.call(KeyValue.put, "key", b"")
                 with app.lose_request(KeyValue.get, share=0.5):
-                    outcomes = client.options(deadline=2).call_many(KeyValue.get, [("key",)] * 30)
+                    outcomes = client.options(deadline=2).outcomes(KeyValue.get, [("key",)] * 30)
             lost.append([isinstance(outcome, CallError) for outcome in outcomes])
             assert "(seed 7)" in str(cluster.timeline)
         assert lost[0] == lost[1]

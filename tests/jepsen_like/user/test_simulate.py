@@ -243,10 +243,9 @@ def test_faults_with_times_happen_at_these_times() -> None:
 async def swap(client: SimulatedClient, random: Random) -> None:
     with client.operation("write", random.randrange(1_000)) as operation:
         value = b"%d" % random.randrange(1_000)
-        result = await client.execute(value)
-        assert result.kind in (Kind.OK, Kind.FAILED, Kind.UNKNOWN)
+        assert (await client.execute(value)).kind is Kind.OK
         operation.answer(None)
-    assert (await client.ask(b"")).kind in (Kind.OK, Kind.FAILED)
+    assert (await client.ask(b"")).kind is Kind.OK
 
 
 @pytest.mark.medium

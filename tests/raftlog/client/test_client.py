@@ -383,7 +383,7 @@ def test_every_call_has_one_outcome_and_it_is_true(seed: int, session: bool) -> 
                         outcomes[name] = None
                 case 1:
                     names = [f"{name} {n}" for n in range(20)]
-                    many = await calls.call_many(Register.add, [(each,) for each in names])
+                    many = await calls.outcomes(Register.add, [(each,) for each in names])
                     outcomes.update(zip(names, many, strict=True))
                 case 2:
                     read = await calls.outcome(Register.count)

@@ -1,6 +1,7 @@
 """`Client`: addresses, the values of calls, and how many calls share a batch."""
 
 import asyncio
+import copy
 from collections.abc import Callable, Sequence
 from inspect import signature
 from pydoc import plaintext, render_doc
@@ -9,8 +10,9 @@ from typing import Any
 
 import pytest
 
-from raftlog import Context, Event, Machine, command
+from raftlog import BatchError, CallError, CallFailed, Context, Event, Machine, command
 from raftlog.client import BlockingClient, Client, ClientLimits, Failed, Ok
+from raftlog.client.methods import CALLS_PER_CHUNK
 from raftlog.core.entry import Command
 from raftlog.machine.call_errors import MachineFault
 from raftlog.testing.loop import run as run_in_virtual_time
@@ -213,12 +215,42 @@ def test_the_window_limits_unanswered_calls_and_bytes() -> None:
 @client_test()
 async def test_bulk_calls_have_an_outcome_each(cluster: FakeCluster, client: Client) -> None:
     names = [("taken",) if n % 3 == 0 else (f"{n}",) for n in range(10_000)]
-    outcomes = await client.call_many(Register.add, names)
+    outcomes = await client.outcomes(Register.add, names)
     assert len(outcomes) == 10_000
     assert all(isinstance(o, Taken) == (n % 3 == 0) for n, o in enumerate(outcomes))
     assert await client.call_many(Register.has, [("1",), ("3",)]) == [Ok(True), Ok(False)]
     assert await client.call_many(Register.has, []) == []
     assert len(cluster.applied) == 6_666
+
+
+@client_test()
+async def test_call_many_raises_with_all_outcomes(cluster: FakeCluster, client: Client) -> None:
+    with pytest.raises(
+        BatchError, match=r"of 3 calls, 2 succeeded, 1 failed .* index 1 raised Taken"
+    ) as caught:
+        await client.call_many(Register.add, [("a",), ("taken",), ("b",)])
+    error = copy.deepcopy(caught.value)
+    assert [type(outcome) for outcome in error.outcomes] == [Ok, Taken, Ok]
+    assert not isinstance(error, CallFailed)
+    assert not error.timed_out
+
+
+@client_test()
+async def test_calls_that_get_no_response_raise(cluster: FakeCluster, client: Client) -> None:
+    await client.call(Register.add, "a")
+    cluster.node.intercept = lambda commands, done: True
+    with pytest.raises(BatchError, match="2 may have been applied") as caught:
+        await client.call_many(Register.add, [("b",), ("c",)])
+    assert caught.value.timed_out
+    with pytest.raises(CallError):
+        await client.execute(Register.add.call.encode("d"))
+
+
+@client_test()
+async def test_a_bad_argument_in_a_later_chunk_sends_nothing(cluster: FakeCluster, client: Client) -> None:
+    with pytest.raises(TypeError):
+        await client.call_many(Register.add, [("a",)] * CALLS_PER_CHUNK + [()])
+    assert not cluster.applied
 
 
 def test_a_method_of_an_instance_is_no_command() -> None:

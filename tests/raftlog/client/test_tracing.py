@@ -47,7 +47,7 @@ async def test_each_call_is_one_child_span_with_its_result(world, spans):
             await user.outcome(Register.add, "taken secret")
             with pytest.raises(MachineFault):
                 await user.call(Register.add, "break secret")
-            await user.call_many(Register.add, [("a",), ("taken",)])
+            await user.outcomes(Register.add, [("a",), ("taken",)])
             await user.call_with_position(Register.count)
             await user.call_all_shards(Register.count)
             async with user.pipeline() as pipeline:

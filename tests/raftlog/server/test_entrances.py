@@ -65,7 +65,7 @@ async def test_an_internal_error_fails_only_its_request(tmp_path, monkeypatch):
             assert sum(errors.counts.values()) > before, name
             assert await node.send(name) == ("ok", 1), name
         async with client_of(node.server, tmp_path, "writer") as client:
-            in_one_frame = await client.call_many(Texts.add, [("a",), ("poison",), ("b",)])
+            in_one_frame = await client.outcomes(Texts.add, [("a",), ("poison",), ("b",)])
         assert [isinstance(outcome, CallFailed) for outcome in in_one_frame] == [False, True, False]
         _, metrics = await node.http("GET", "/metrics", "", "reader", None)
         assert 'raftlog_internal_errors_total{entrance="front_end"} 2.0' in metrics

@@ -38,7 +38,7 @@ def test_redirects_to_shards_stay_behind_the_proxies(raft_cluster):
         client.call_many(KeyValue.put, [(key, value) for key in keys])
         assert [client.call(KeyValue.get, key).value for key in keys] == [value] * len(keys)
         with app.cut_off():
-            outcomes = client.options(deadline=4).call_many(KeyValue.get, [(key,) for key in keys])
+            outcomes = client.options(deadline=4).outcomes(KeyValue.get, [(key,) for key in keys])
         assert all(isinstance(outcome, CallFailed) for outcome in outcomes)
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import zstandard
 
-from raftlog import Archive
+from raftlog import Archive, BadCommand
 from raftlog.archive import NotArchived
 from raftlog.archive.files.catalog import GroupCatalog
 from raftlog.archive.files.format import FOREVER, ForgottenRange, GroupMark, Mark, numbered
@@ -106,7 +106,8 @@ async def test_a_time_that_is_forgotten_does_not_come_back(
         if ahead:
             forget(tmp_path, start, start + 3 * SECOND)
         await asyncio.sleep(6.1)
-        await client.execute(encode_call(Tally.read, "hunter2"))  # refused, and in the log all the same
+        with pytest.raises(BadCommand):  # and in the log all the same
+            await client.execute(encode_call(Tally.read, "hunter2"))
         await asyncio.sleep(2)
         during = now(world)
         await add(world, 1)

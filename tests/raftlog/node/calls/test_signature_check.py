@@ -274,7 +274,8 @@ def test_a_caller_without_signatures_may_send_unknown_fields_and_removed_paramet
                 assert (await client.execute(close)).body == b"\x07"
                 assert await client.call(Old.close, 7, "late") == 7
                 unknown = msgspec.msgpack.encode(["close", 7, "late", "more"])
-                assert (await client.execute(unknown)).kind is Kind.BAD_COMMAND
+                with pytest.raises(BadCommand):
+                    await client.execute(unknown)
 
     run(scenario)
 

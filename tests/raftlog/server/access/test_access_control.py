@@ -141,14 +141,14 @@ async def test_each_call_is_for_its_roles_only(tmp_path, way):
 async def test_the_calls_of_one_frame_are_decided_each(tmp_path):
     async with guarded(tmp_path) as server, client_of(server, tmp_path, "checkout") as client:
         names = ["other", "orders", "other", "orders"]
-        made = await client.call_many(Topics.create, [(name, 1, {}) for name in names])
+        made = await client.outcomes(Topics.create, [(name, 1, {}) for name in names])
         assert [type(each).__name__ for each in made] == [
             "CallFailed",
             "Ok",
             "CallFailed",
             TopicsError.__name__,
         ]
-        seen = await client.call_many(Topics.topics, [([name],) for name in names])
+        seen = await client.outcomes(Topics.topics, [([name],) for name in names])
         assert [isinstance(each, CallFailed) for each in seen] == [True, False, True, False]
 
 
