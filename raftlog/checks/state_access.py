@@ -8,6 +8,7 @@ from typing import Final
 
 from raftlog.machine.protocols import LogClock
 from raftlog.machine.sandbox.calls import sandbox_of
+from raftlog.machine.sandbox.queries import QueryScope
 from raftlog.machine.state_kinds import access_to
 from raftlog.machine.state_machine import Context, StateMachine
 
@@ -34,7 +35,7 @@ def at_log_time[T](machine: StateMachine, clock: Context | LogClock, work: Calla
     """Call an invariant with the clocks of a query, so that it can compare them with the times in the state."""
     if (sandbox := sandbox_of(type(machine))) is None:
         return work()
-    return sandbox.run_queries(lambda: (clock.log_time, clock.monotonic), work)
+    return QueryScope(sandbox.user_modules, partial(LogClock, clock.log_time, clock.monotonic)).run(work)
 
 
 def is_unstorable(error: BaseException | None) -> bool:

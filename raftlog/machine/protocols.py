@@ -134,13 +134,19 @@ class KeepsTimes(Protocol):
 
 @dataclass(slots=True)
 class LogClock:
-    """The time of the last applied entry, in microseconds. The fields mean the same as those of `Context`.
+    """The time in microseconds: the present in a query, and otherwise the time of the last applied entry.
 
+    The fields mean the same as those of `Context`. A watch reruns a query that has read a field as time passes.
     All clocks compare equal, so that a clock does not make two equal states differ.
     """
 
     log_time: Micros = field(default=0, compare=False)
     monotonic: Micros = field(default=0, compare=False)
+
+    @property
+    def applied(self) -> LogClock:
+        """The clock that gives the time of the last applied entry, also in a query."""
+        return self
 
 
 @runtime_checkable
@@ -148,7 +154,7 @@ class ReadsLogClock(Protocol):
     """A state machine whose queries need the time, for example to report how long a lease has left."""
 
     def attach_log_clock(self, clock: LogClock) -> None:
-        """Keep `clock`, which the node advances with each entry. It is no part of the state; commands use `Context`."""
+        """Keep `clock`, which the node advances. It is no part of the state; commands use `Context`."""
         ...
 
 

@@ -442,8 +442,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     def get_entry(self, key: str) -> Entry | None:
         """Return a key with its value, version, remaining TTL and lease, or None if the key is absent.
 
-        The remaining TTL counts milliseconds from the last log entry, so on an idle cluster it falls in steps of one
-        second to one minute. `expires_at` counts microseconds since 1970.
+        The remaining TTL counts milliseconds, and `expires_at` counts microseconds since 1970.
         """
         return self.__entry(key, keys_only=False) if key in self._items else None
 
@@ -1214,8 +1213,8 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     def __time_left(self, deadline: int) -> tuple[int, int]:
         """Return the milliseconds until a monotonic deadline, and the deadline as log time."""
-        left = deadline - self.__clock.monotonic
-        return max(1, -(-left // 1000)), self.__clock.log_time + left
+        left, applied = deadline - self.__clock.monotonic, self.__clock.applied
+        return max(1, -(-left // 1000)), deadline + applied.log_time - applied.monotonic
 
     # Bulk deletion
 

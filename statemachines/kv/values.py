@@ -189,7 +189,7 @@ class Entry(ReadableOrAbsent, msgspec.Struct, frozen=True, array_like=True, gc=F
     size: int
     """The length of the value in bytes."""
     ttl: int | None = None
-    """The milliseconds that the key or its lease had left at the log's last entry, at least 1; None without a TTL."""
+    """The milliseconds that the key or its lease has left, at least 1; None without a TTL."""
     expires_at: int | None = None
     """The earliest time at which the key expires, in microseconds since the Unix epoch; None without a TTL."""
     lease: int | None = None
@@ -216,7 +216,7 @@ class LeaseInfo(msgspec.Struct, frozen=True, array_like=True):
     granted_ttl: int
     """The milliseconds for which each renewal extends the lease."""
     ttl: int
-    """The milliseconds that the lease had left at the log's last entry, at least 1."""
+    """The milliseconds that the lease has left, at least 1."""
     expires_at: int
     """The earliest time at which the lease expires, in microseconds since the Unix epoch."""
     keys: tuple[str, ...]

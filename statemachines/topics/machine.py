@@ -956,7 +956,7 @@ class Topics(Machine):
         """Do nothing: each record file is deleted as soon as nothing refers to it."""
 
     def attach_log_clock(self, clock: LogClock) -> None:
-        self._store.clock = clock
+        self._store.clock = clock.applied
 
     def shift_times(self, gap: int) -> None:
         """Add the gap between two leaders' clocks to all stored log times, so that nothing expires early."""

@@ -254,7 +254,7 @@ class RecordGroup(Machine):
         """Do nothing: each record file is deleted as soon as nothing refers to it."""
 
     def attach_log_clock(self, clock: LogClock) -> None:
-        self._store.clock = clock
+        self._store.clock = clock.applied
 
     def shift_times(self, gap: int) -> None:
         self._store.shift_times(gap)

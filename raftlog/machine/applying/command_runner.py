@@ -48,6 +48,7 @@ from raftlog.machine.protocols import (
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.rollback import ROLLED_BACK, is_rolled_back
 from raftlog.machine.sandbox.calls import in_sandbox, sandbox_of
+from raftlog.machine.sandbox.queries import PresentClock
 from raftlog.machine.seal import SEAL, SEALED, Seal, SealChange, decode_seal_change
 from raftlog.machine.state_kinds import manage, prepare_calls, run_hook, unwrapped_class
 from raftlog.machine.state_machine import (
@@ -179,7 +180,7 @@ class CommandRunner:
         self.checkpoints = machine if isinstance(machine, HasCheckpoints) else None
         self._binder = machine if isinstance(machine, BindsToSessions) else None
         if isinstance(machine, ReadsLogClock):
-            machine.attach_log_clock(self.log_clock)
+            machine.attach_log_clock(PresentClock(self.log_clock))
         self.leader_view.on_change, self.leader_view.expects_commands = None, lambda: False
         self.leader_view.admission_of = None
         if isinstance(machine, WatchesLeader):

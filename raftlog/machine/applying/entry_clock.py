@@ -45,6 +45,6 @@ class EntryClock:
             runner.tables.timers.left_out = self.offset
 
     def set(self, log_time: Micros) -> None:
-        """Set the time that queries see."""
+        """Set the time of the last applied entry."""
         self._runner.log_clock.log_time = log_time
         self._runner.log_clock.monotonic = log_time - self.offset

@@ -12,13 +12,16 @@ from raftlog.machine.applying.command_runner import FAULT, NO_MACHINE, CommandRu
 from raftlog.machine.applying.default_dicts import remove_added_keys
 from raftlog.machine.applying.faults import FaultReport, QueryCancelled
 from raftlog.machine.applying.isolation import Isolation
+from raftlog.machine.protocols import LogClock
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.sandbox.queries import QueryScope, in_query_scope
 from raftlog.machine.state_kinds import unwrapped_machine
 from raftlog.machine.state_machine import AnswerBeside, AnswerLater
 from raftlog.machine.tracking.state import tracked_state
 
 R = TypeVar("R")
 _BAD_COMMAND = Kind.BAD_COMMAND
+_NO_MODULES = frozenset[str]()
 
 
 class QueryRunner:
@@ -34,7 +37,7 @@ class QueryRunner:
         self.explains_faults = False
         """Whether the result of a query names its undeclared exception."""
         self.wall_clock: Callable[[], Micros] = lambda: 0
-        """The node's clock. By default, queries see the time of the last entry."""
+        """The node's best estimate of the present log time. By default, queries see the time of the last entry."""
         self.count = 0
         """The number of queries that have begun."""
         self.running: bytes | None = None
@@ -46,15 +49,16 @@ class QueryRunner:
         Use this for batches: setting up the isolation costs as much as a query.
         """
         run: Callable[..., R] = self._isolation.run_queries
-        if (sandbox := self._runner.sandbox) is None or self._runner.context.level < SANDBOXES_COMMANDS:
-            return run(work, self._run_query)
-        return sandbox.run_queries(self._read_clocks, run, work, self._run_query)
+        sandbox, user_modules = self._runner.sandbox, _NO_MODULES
+        if sandbox is not None and self._runner.context.level >= SANDBOXES_COMMANDS:
+            user_modules = sandbox.user_modules
+        return QueryScope(user_modules, self._present).run(run, work, self._run_query)
 
-    def _read_clocks(self) -> tuple[Micros, Micros]:
+    def _present(self) -> LogClock:
         """Return the present time, as `Context.log_time` and `Context.monotonic` would give it."""
         clock = self._runner.log_clock
         ahead = max(0, self.wall_clock() - clock.log_time)
-        return clock.log_time + ahead, clock.monotonic + ahead
+        return LogClock(clock.log_time + ahead, clock.monotonic + ahead)
 
     def abandon(self) -> str:
         """Stop reporting the running query, whose thread is abandoned, and return the name of its method."""
@@ -81,7 +85,7 @@ class QueryRunner:
             return result
         except AnswerBeside as slow_query:
             raise AnswerBeside(
-                partial(self._run_background_query, slow_query.work, target.method_of(body))
+                partial(self._run_background_query, in_query_scope(slow_query.work), target.method_of(body))
             ) from None
         except AnswerLater:
             raise

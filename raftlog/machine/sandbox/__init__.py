@@ -8,5 +8,6 @@ on a thread that runs in a *scope*, such as that of a command.
 - `installation`: redirects them.
 - `model_clocks`: pydantic's comparisons with the present.
 - `sets`: the order of plain copies of stored sets.
-- `calls`: the scopes of commands, queries and plain instances.
+- `queries`: the scope of queries, and the present time that they see.
+- `calls`: the scopes of commands and plain instances.
 """

@@ -1,4 +1,4 @@
-"""`Sandbox`, which runs the commands and queries of a user's class, and the scopes that it uses for them."""
+"""`Sandbox`, which runs the commands and direct calls of a user's class, and the scopes of commands."""
 
 import os
 import sys
@@ -10,12 +10,12 @@ from random import Random
 from types import FrameType
 from typing import Any, Final, TypeVar
 
-from raftlog.core.ids import Micros
 from raftlog.core.versions import SANDBOXES_COMMANDS
 from raftlog.machine.code.fingerprint import always_imported
 from raftlog.machine.protocols import KeepsFiles
 from raftlog.machine.sandbox.installation import install
 from raftlog.machine.sandbox.model_clocks import redirect_model_clocks
+from raftlog.machine.sandbox.queries import QueryScope
 from raftlog.machine.sandbox.scope import (
     WRITE_FILE,
     Outside,
@@ -26,7 +26,6 @@ from raftlog.machine.sandbox.scope import (
     find_caller,
     is_users,
     package_of,
-    run_outside,
 )
 from raftlog.machine.sandbox.sets import order_copies, order_unpacking
 from raftlog.machine.serialization import contains
@@ -70,17 +69,11 @@ class Sandbox:
         finally:
             scope._frame = None  # it is part of a cycle
 
-    def run_queries(
-        self, read_clocks: Callable[[], tuple[Micros, Micros]], work: Callable[..., R], /, *args: Any
-    ) -> R:
-        """Run queries, whose wall clock and monotonic clock must be comparable with the times that commands store."""
-        return _Queries(self, read_clocks).run(work, *args)
-
     def run_plain(self, context: Context | None, work: Callable[[], R], *, is_query: bool) -> R:
         """Run a direct call on a plain instance. Its clocks are real, unless the caller's context has a time."""
-        if isinstance(active.scope, _Commands | _Queries):  # part of another call
+        if isinstance(active.scope, _Commands | QueryScope):  # part of another call
             return work()
-        return (_Queries(self, None) if is_query else _PlainCommand(self, context)).run(work)
+        return (QueryScope(self.user_modules, None) if is_query else _PlainCommand(self, context)).run(work)
 
 
 @cache
@@ -271,21 +264,3 @@ class _PlainCommand(_Commands):
     def monotonic_ns(self) -> int | None:
         now = super().monotonic_ns()
         return now if self._context.log_time else None
-
-
-class _Queries(Scope, Outside):
-    orders_sets = True
-
-    def __init__(self, sandbox: Sandbox, read_clocks: Callable[[], tuple[Micros, Micros]] | None) -> None:
-        self._user_modules = sandbox.user_modules
-        self._read_clocks = read_clocks
-
-    def outside_for(self, source: Source, frame: FrameType) -> Outside | None:
-        is_covered = source.kind is SourceKind.CLOCK and find_caller(frame, self._user_modules, source)
-        return self if is_covered else None
-
-    def wall_ns(self) -> int | None:
-        return None if self._read_clocks is None else run_outside(self._read_clocks)[0] * 1000
-
-    def monotonic_ns(self) -> int | None:
-        return None if self._read_clocks is None else run_outside(self._read_clocks)[1] * 1000

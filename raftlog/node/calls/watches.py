@@ -6,24 +6,29 @@ polls, and the clients ask again.
 """
 
 import asyncio
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import islice
 from typing import Final, cast
 
 from raftlog.core.ids import Micros
+from raftlog.core.versions import SANDBOXES_COMMANDS
 from raftlog.machine.leader_view import QueryCaller
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.sandbox.queries import report_clock_reads
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node.applying.queries import QUERY_TIMEOUT, Answer, Answers, WaitingQuery, deliver_answer
 from raftlog.node.calls.watch_budget import WatchBudget
 from raftlog.node.metrics import GroupCounts
 from raftlog.node.state.replica_state import ReplicaState
-from raftlog.transport.client.watching import POLL_SECONDS, RESULT_KINDS, UNCHANGED, digest_of
+from raftlog.transport.client.watching import NOTHING, POLL_SECONDS, RESULT_KINDS, UNCHANGED, digest_of
 
 _POLL_TIME: Final[Micros] = round(POLL_SECONDS * 1e6)
 _SWEEP_TIME: Final[Micros] = 100_000
 """How much earlier than `_POLL_TIME` a poll may end, so that many end together."""
+_CLOCK_INTERVAL: Final[Micros] = 250_000
+"""How long the result of a query that has read a clock serves its watchers."""
 _TIMER_RESOLUTION: Final[Micros] = 1_000
 _BATCH_COST: Final[Micros] = 100
 _DELIVERY_COST: Final[Micros] = 60
@@ -67,6 +72,7 @@ class _Watch:
         "is_queued",
         "is_running",
         "polls",
+        "reads_clock",
         "result",
         "runs",
         "took",
@@ -81,6 +87,8 @@ class _Watch:
         self.is_outdated = True
         """Whether the state may have changed, in a way that matters, since the last run began."""
         self.is_queued = self.is_running = False
+        self.reads_clock = False
+        """Whether the last run has read a clock, so that its result holds only for the polls that came before it."""
         self.took = took
         self.used_at: Micros = 0
 
@@ -91,8 +99,8 @@ class Watches(QueryCaller):
     Invariants:
 
     - Each poll is answered once: within `POLL_SECONDS`, or when the run ends that was under way by then.
-    - A result is of a state that is not older than the state at the poll's arrival.
-    - A watch whose polls may have missed a change is queued or running.
+    - A result is of a state that is not older than the state at the poll's arrival, and the same holds for its time.
+    - A watch whose polls may have missed a change is queued or running, or waits in `_timed` for time to pass.
     - Results come only from a state whose queries need no confirmation.
     """
 
@@ -124,6 +132,8 @@ class Watches(QueryCaller):
         """The least recently used watch is first."""
         self._untracked: dict[_Watch, None] = {}
         """The watches that any entry makes outdated."""
+        self._timed: OrderedDict[_Watch, Micros] = OrderedDict()
+        """The watches that have read a clock, in the order of the times at which they become outdated."""
         self._polls: deque[_Poll] = deque()
         self._lanes = {False: deque[_Watch](), True: deque[_Watch]()}
         """The watches that wait to be run, in the lanes of `WatchBudget`."""
@@ -147,7 +157,7 @@ class Watches(QueryCaller):
         self._counts.watches += 1
         if not (watch.is_outdated or watch.is_running) and watch.digest != seen:
             if watch.result is None:
-                watch.is_outdated = True
+                watch.is_outdated = _needs_own_run(poll)
             else:
                 self._pay(self._lane_of(watch), self._answer(poll, watch.result))
         self._enqueue(watch)
@@ -209,7 +219,11 @@ class Watches(QueryCaller):
     def observe(self, ask: Callable[[int, bytes], Result]) -> Callable[[int, bytes], Result]:
         def run(machine: int, body: bytes) -> Result:
             if (watch := self._watches.get(body)) is None:
+                report_clock_reads(None)
                 return ask(machine, body)
+            # Below this level, a read of Python's clocks would go unnoticed.
+            watch.reads_clock = self._state.applier.versions.level < SANDBOXES_COMMANDS
+            report_clock_reads(partial(setattr, watch, "reads_clock", True))
             began, watch.took = self._clock.monotonic(), QUERY_TIMEOUT  # in case the run is abandoned
             try:
                 return self._tracker.run(watch, partial(ask, machine, body))
@@ -229,6 +243,10 @@ class Watches(QueryCaller):
         if not self._watches:
             self.end()
             return
+        while self._timed and next(iter(self._timed.values())) <= now + _TIMER_RESOLUTION:
+            watch, _ = self._timed.popitem(last=False)
+            watch.is_outdated = True
+            self._enqueue(watch)
         waiting = [lane for lane, queue in self._lanes.items() if queue]
         if waiting and self._budget.opens_at(lane := min(waiting, key=self._budget.opens_at)) <= now:
             if not self._queue.running:
@@ -248,6 +266,7 @@ class Watches(QueryCaller):
 
     def _set_timer(self, now: Micros) -> None:
         times = [self._polls[0].ends_at if self._polls else now + _POLL_TIME]
+        times += islice(self._timed.values(), 1)
         times += [
             self._budget.opens_at(lane)
             for lane, queue in self._lanes.items()
@@ -287,8 +306,13 @@ class Watches(QueryCaller):
         ):
             del self._watches[oldest.body]
             self._keep(oldest, None)
-            self._untracked.pop(oldest, None)
-            self._tracker.forget(oldest)
+            self._forget_reads(oldest)
+
+    def _forget_reads(self, watch: _Watch) -> None:
+        watch.reads_clock = False
+        self._untracked.pop(watch, None)
+        self._timed.pop(watch, None)
+        self._tracker.forget(watch)
 
     def _lane_of(self, watch: _Watch) -> bool:
         return self._budget.lane_of(watch.took)
@@ -310,8 +334,7 @@ class Watches(QueryCaller):
             watch.is_queued = False
             if any(poll.caller.is_waiting() for poll in watch.polls):
                 watch.is_running, watch.is_outdated, watch.runs = True, False, watch.runs + 1
-                self._untracked.pop(watch, None)
-                self._tracker.forget(watch)
+                self._forget_reads(watch)
                 batch.append(watch)
             else:
                 for poll in list(watch.polls):
@@ -354,12 +377,17 @@ class Watches(QueryCaller):
             watch.is_outdated |= position != self._position
             self._untracked[watch] = None
         watch.digest = digest_of(result)
-        self._keep(watch, None if watch.is_outdated else result)
+        still_holds = not (watch.is_outdated or watch.reads_clock)
+        self._keep(watch, result if still_holds else None)
+        if watch.reads_clock and not watch.is_outdated:
+            self._timed[watch] = self._clock.monotonic() + _CLOCK_INTERVAL
         for poll in list(watch.polls):
-            if poll.seen != watch.digest and (poll.runs_before < watch.runs or not watch.is_outdated):
+            if poll.seen != watch.digest and (poll.runs_before < watch.runs or still_holds):
                 cost += self._answer(poll, result)
             elif poll.is_overdue:
                 cost += self._answer(poll, UNCHANGED)
+            elif poll.seen != watch.digest:
+                watch.is_outdated |= _needs_own_run(poll)
         self._pay(self._lane_of(watch), cost)
         self._enqueue(watch)
         self.wake()
@@ -379,6 +407,15 @@ class Watches(QueryCaller):
         self._counts.watches -= 1
         done(result)
         return _DELIVERY_COST + len(result.body) // _BYTES_PER_MICROSECOND
+
+
+def _needs_own_run(poll: _Poll) -> bool:
+    """Return whether a poll that has missed the last result must not wait for the next regular run.
+
+    A query may give another result each time that it reads a clock. If each poll caused a run, two watchers would keep
+    making each other's results outdated.
+    """
+    return poll.seen == NOTHING or not poll.watch.reads_clock
 
 
 def may_watch(state: ReplicaState) -> bool:

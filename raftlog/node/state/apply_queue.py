@@ -190,7 +190,6 @@ class ApplyQueue:
             checks_code=code is not None,
         )
         self.applier.queries.explains_faults = explains_faults
-        self.applier.queries.wall_clock = clock.wall
         self.applier.cache_costs.on_warning = lambda text: on_event(text, WARNING)
         self.table_watch = TableWatch(self.applier, clock)
         self._work_ended = asyncio.Event()

@@ -80,6 +80,7 @@ class ReplicaState:
         )
         self.apply_queue.on_late = context.schedule_run
         self.applier = self.apply_queue.applier
+        self.applier.queries.wall_clock = self._present_log_time
         self.applier.hash_seed = context.hash_seeds.enforced
         newest = self.applier.class_versions
         if newest.emits:
@@ -133,6 +134,11 @@ class ReplicaState:
         """The code that produced the state, as last reported to the core."""
         self._standby_origin = Origin(STANDBY_CODE, raft.state.node)
         """An origin that no other node has: helpers err alike, and must not outvote anyone. Marks compare them."""
+
+    def _present_log_time(self) -> Micros:
+        """Return the time that a command would get now. Only the leader knows it, and others use their wall clock."""
+        clock = self.context.clock
+        return self.raft.role.log_time_at(clock.monotonic()) or clock.wall()
 
     # -- the standing
 
