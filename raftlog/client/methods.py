@@ -391,9 +391,9 @@ class Calls:
 
         Unlike `call`, the proxy's methods are not statically typed.
 
-        Without a name, a call goes to the state machine of the class that defines the method. If `Shop` extends
-        `KeyValue` and you add `kv`, calls of `Shop.put` therefore go to `kv`. Of two state machines with the same
-        class, the one with the default name gets the call. An ambiguous call fails with a list of the names.
+        Without a name, a call goes to the state machine that has the class which defines the method. If several
+        have it, as `kv` and a subclass of `KeyValue` do, the call fails with a list of their names. Only a further
+        instance of one class, such as `cache=kv`, leaves the calls to the instance with the default name.
         Sessions, pipelines and log positions each belong to a single state machine.
 
         Example:

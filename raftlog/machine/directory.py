@@ -3,16 +3,16 @@
 Nodes build the directory from the group list and send it to clients.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Sequence
 from functools import cached_property
 from operator import attrgetter
+from typing import Protocol
 
 import msgspec
 
 from raftlog.core.ids import GroupId
 from raftlog.core.split import Split
 from raftlog.core.topology import Group, GroupName, Topology, layout_name, machine_name_in, shard_name
-from raftlog.machine.ready_made import UNLISTED, Release, added_in, oldest
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.picklable_error import Portable
 
@@ -80,8 +80,7 @@ class ServedMachine(msgspec.Struct, frozen=True, kw_only=True):
 class MachineDirectory(msgspec.Struct, frozen=True, dict=True):
     """The state machines of a cluster, starting with the one in group 0.
 
-    A call that names no state machine goes to the one whose class defines the method. If several match, the one
-    with its default name wins. So adding `archive=sql` next to `sql` does not affect running programs.
+    A call that names no state machine goes to the one that has the class which defines the method (`sole_match`).
     """
 
     machines: tuple[ServedMachine, ...]
@@ -176,12 +175,6 @@ class MachineDirectory(msgspec.Struct, frozen=True, dict=True):
         Raises NoSuchMachine if no state machine does, or if several do.
         """
         candidates = [machine for machine in self.by_age if name in machine.classes]
-        routable = [machine for machine in candidates if not machine.by_name_only]
-        exact = [machine for machine in routable if machine.classes[0] == name]
-        # Prefer an exact class to a subclass. But a state machine with a custom name must not take calls away from
-        # an older one that has the class as a base, so it is only preferred if it is the oldest candidate.
-        if any(machine.has_default_name or machine is routable[0] for machine in exact):
-            candidates = [machine for machine in candidates if machine.classes[0] == name]
         return self._choose(candidates, f"of the class {name}")
 
     def emitting(self, kinds: Collection[str]) -> ServedMachine:
@@ -197,12 +190,6 @@ class MachineDirectory(msgspec.Struct, frozen=True, dict=True):
         emitting = [machine for machine in self.machines if machine.events and not machine.shard]
         candidates = [machine for machine in emitting if set(kinds) <= set(machine.events)]
         candidates = candidates or [machine for machine in emitting if machine.emits(kinds)]
-        routable = [machine for machine in candidates if not machine.by_name_only]
-        if routable:
-            preferred = oldest(
-                routable, lambda machine: emits_since(machine.events, _without_modules(kinds)) or UNLISTED
-            )
-            candidates = [machine for machine in candidates if machine in preferred or machine.by_name_only]
         return self._choose(
             candidates, f"that emits {', '.join(sorted(_without_modules(kinds))) or 'events'}"
         )
@@ -216,11 +203,8 @@ class MachineDirectory(msgspec.Struct, frozen=True, dict=True):
                 f"the cluster has no state machine {description}; it has: {self.topology.listing}. "
                 "`raftlog machine add` adds one"
             )
-        routable = [machine for machine in candidates if not machine.by_name_only]
-        if len(candidates) > 1:
-            routable = [machine for machine in routable if machine.has_default_name]
-        if len(routable) == 1:
-            return self.groups_named(routable[0].machine_name) if routable[0].shards else routable
+        if (match := sole_match(candidates)) is not None:
+            return self.groups_named(match.machine_name) if match.shards else [match]
         names = ", ".join(machine.machine_name for machine in candidates)
         raise NoSuchMachine(
             f"it is unclear which state machine {description} is meant: name one of {names}, as in "
@@ -230,6 +214,26 @@ class MachineDirectory(msgspec.Struct, frozen=True, dict=True):
     @cached_property
     def _by_group(self) -> dict[GroupId, ServedMachine]:
         return {machine.group: machine for machine in self.machines + self.other_layouts}
+
+
+class _Candidate(Protocol):
+    @property
+    def by_name_only(self) -> bool: ...
+    @property
+    def has_default_name(self) -> bool: ...
+
+
+def sole_match[M: _Candidate](matches: Sequence[M]) -> M | None:
+    """Return the state machine that gets a request without a name, or None if the request must name one of `matches`.
+
+    Adding a state machine must never redirect a request, so no match is preferred to another. Only further instances
+    of a class do not compete, if the first has the default name: `cache=kv` next to `kv` is reached by its name alone.
+    """
+    match [machine for machine in matches if not machine.by_name_only]:
+        case [only] if len(matches) == 1 or only.has_default_name:
+            return only
+        case _:
+            return None
 
 
 def _unsharded(groups: list[ServedMachine]) -> ServedMachine:
@@ -243,19 +247,6 @@ def _unsharded(groups: list[ServedMachine]) -> ServedMachine:
 def event_name(kind: type) -> str:
     """Return an event type's name as `module.Class`, since class names alone may clash between state machines."""
     return f"{kind.__module__}.{kind.__name__}"
-
-
-def emits_since(events: Iterable[str], wanted: Collection[str]) -> Release | None:
-    """Return since which release `events`, as `module.Class`, include all `wanted` class names; None if they do not.
-
-    If `wanted` is empty, any event type is enough.
-    """
-    releases = {
-        name: added_in(module, name) for module, _, name in (event.rpartition(".") for event in events)
-    }
-    if not wanted:
-        return min(releases.values(), default=None)
-    return max(releases[name] for name in wanted) if releases.keys() >= set(wanted) else None
 
 
 def _without_modules(names: Collection[str]) -> set[str]:

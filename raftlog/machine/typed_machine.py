@@ -18,10 +18,10 @@ import msgspec
 from raftlog.core.entry import Command
 from raftlog.core.versions import FILLS_DEFAULTS, LEVEL
 from raftlog.machine import inheritance
+from raftlog.machine.contested_names import resolve_contested_names
 from raftlog.machine.errors import MachineError, encode_error, is_declared
 from raftlog.machine.event import AnyEvent
 from raftlog.machine.method import Call, Method, as_transaction, calls_decoder
-from raftlog.machine.ready_made import ORIGINAL, added_in
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.saving.attributes import ClassState, StoredAttribute
 from raftlog.machine.saving.marks import ByKey, marks_of, without_marks
@@ -211,6 +211,8 @@ class Machine(StateMachine):
     """Whether the class has a `Store`: for its tables, or for the logs of earlier releases with `atomic=True`."""
     _raftlog_plan: ClassVar[Plan | None] = None
     """What the write barrier tracks. None if the class answers for its whole state itself."""
+    _raftlog_contested: ClassVar[Mapping[str, tuple[type, type]]] = {}
+    """The names that a ready-made base and another base both define. Such a class loads only for old logs."""
     _wants_partial_changes: ClassVar[bool] = False
     """Whether the class says `atomic=False`. It must still load for old logs, but no node serves it."""
     _composed: ClassVar[bool]
@@ -225,7 +227,7 @@ class Machine(StateMachine):
     ) -> None:
         super().__init_subclass__(emits=emits, predecessor=predecessor)
         cls.name = cls.__dict__.get("name", cls.__name__)
-        _yield_later_names(cls)
+        cls._raftlog_contested = resolve_contested_names(cls)
         methods = machine_methods(cls)
         # Another hook, such as that of `SqlMachine`, may change the methods after their codecs are built.
         hooks = [base for base in cls.__mro__[1:] if "__init_subclass__" in vars(base)]
@@ -581,28 +583,6 @@ def _explain(machine: str, call_kind: str, table: _DispatchTable, body: bytes, e
         known = ", ".join(table.calls) or "none"
         return f"{machine} has no {call_kind} {wire_id!r}; it has: {known}"
     return call.explain_mismatch(_split_or_empty(body), error)
-
-
-def _yield_later_names(cls: type[Machine]) -> None:
-    """Let a class and its other bases keep the names and aliases that a ready-made base took in a later release."""
-    for ready_made in cls.__mro__[1:]:
-        others = [base for base in cls.__mro__ if base not in ready_made.__mro__]
-        for name, method in vars(ready_made).items():
-            if (
-                not isinstance(method, Method)
-                or (release := added_in(ready_made.__module__, name)) == ORIGINAL
-            ):
-                continue
-            owners = [
-                base for base in others if name in vars(base) and added_in(base.__module__, name) < release
-            ]
-            members = (member for base in others for member in vars(base).values())
-            if any(ready_made not in owner.__mro__ for owner in owners):
-                setattr(cls, name, vars(owners[0])[name])
-            elif not owners and any(
-                isinstance(member, Method) and name in member.aliases for member in members
-            ):
-                setattr(cls, name, None)
 
 
 def _check_method_names(cls: type[Machine], methods: Mapping[str, Method[..., ..., Any]]) -> None:

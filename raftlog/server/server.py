@@ -31,7 +31,7 @@ from raftlog.server.listener import Listener
 from raftlog.server.node_runner import NodeRunner
 from raftlog.server.options import ServeOptions
 from raftlog.server.ports import Ports
-from raftlog.server.services.routing import MachineNotReady, find_machine, match_any
+from raftlog.server.services.routing import MachineNotReady, find_machine
 from raftlog.server.splitting.trials import SplitTrials
 from raftlog.server.status import NodeStatus, node_status, status_reply
 from raftlog.storage import Wal
@@ -207,7 +207,7 @@ class Server:
             if (node := self.node) is None:
                 return None
             try:
-                found = find_machine(node, machine, match_any, "")
+                found = find_machine(node, machine)
             except MachineNotReady:
                 return None
             except NoSuchMachine as error:

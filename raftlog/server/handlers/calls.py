@@ -21,7 +21,7 @@ from raftlog.machine.sharding import NoShardKey
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.codec import without_unset_fields
 from raftlog.server.services.dispatcher import Dispatcher, Request
-from raftlog.server.services.routing import RunningMachine, find_machine, match_any, name_of
+from raftlog.server.services.routing import RunningMachine, find_machine, name_of
 from raftlog.transport.backoff import Backoff
 from raftlog.transport.client.consistency import Level
 
@@ -109,7 +109,7 @@ class HandlerCalls:
 
     def _machine(self, name: str, method: Method[..., ..., Any]) -> RunningMachine:
         node, own_class = self._dispatcher.node, self._handler.machine
-        machine = find_machine(node, name or machine_name_in(name_of(node, self._group)), match_any, "")
+        machine = find_machine(node, name or machine_name_in(name_of(node, self._group)))
         if not name and not issubclass(machine.kind, Machine):  # simulations run the class in a wrapper
             machine = machine._replace(kind=own_class)
         if not any(vars(base).get(method.name) is method for base in machine.kind.__mro__):

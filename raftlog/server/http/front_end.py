@@ -10,9 +10,9 @@
 
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
-from operator import itemgetter
 from pkgutil import resolve_name
 from typing import Any, ParamSpec, TypeVar
 
@@ -26,7 +26,6 @@ from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Now, Position
 from raftlog.machine.json_form import class_form
 from raftlog.machine.method import Method
-from raftlog.machine.ready_made import ORIGINAL, Release, added_in
 from raftlog.machine.serialization import approximate_size
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
@@ -43,6 +42,7 @@ from raftlog.server.http.events import event_start, is_beyond_log, stream_events
 from raftlog.server.http.port import with_head_and_options
 from raftlog.server.http.routing import (
     CALLER_ROLE,
+    OWNS_PARAMETERS,
     PERMIT,
     TYPED_ERRORS,
     HttpMachines,
@@ -50,6 +50,7 @@ from raftlog.server.http.routing import (
     Route,
     TargetMachine,
     check_query,
+    machine_named_in_path,
     raise_if_denied,
     with_named_variant,
 )
@@ -64,8 +65,8 @@ R = TypeVar("R")
 Members = Callable[[], Awaitable[Sequence[Mapping[str, Any]]]]
 _PLACEHOLDER = re.compile(r"\{(\w+):[^{}]*\}")
 """A part of a path with a pattern, such as `{key:.*}`. Messages show only its name."""
-_FIRST_TYPED_ROUTES: Release = (0, 3)
-"""The release that introduced `FrontEndRoute`. A user's route of that kind cannot be older."""
+_CLAIMANTS: web.RequestKey[frozenset[type[StateMachine]]] = web.RequestKey("claimants")
+"""Request key of the classes that have a route or a method for the request's URL."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,18 +209,18 @@ class FrontEndRoute:
     """Whether the response is a stream, which ends when the node stops."""
 
 
-_Handlers = Mapping[tuple[str, str], tuple[AccessRole, FrontEndHandler] | FrontEndRoute]
+_Entry = tuple[AccessRole, FrontEndHandler] | FrontEndRoute
+_Handlers = Mapping[tuple[str, str], _Entry]
 """The required role and the handler for each (method, path)."""
-_Routers = dict[tuple[Release, bool], web.UrlDispatcher]
-"""The routers of a class, by the release of their routes and by whether these have typed errors."""
+_Routers = dict[bool, web.UrlDispatcher]
+"""The routers of a class, by whether their routes have typed errors."""
 
 
 class FrontEndRoutes:
     """Resolves requests to the HTTP front ends of state machines, which can be added and removed at any time.
 
-    Older routes come first: those of functions, then `FrontEndRoute`s, then what later releases added to ready-made
-    state machines. The built-in routes `/v1/...` come last. So a front end keeps a path that a later release has also
-    taken.
+    A URL that several state machines would serve must name one of them. Within a state machine, the routes of a
+    function come first, then `FrontEndRoute`s, and the built-in routes `/v1/...` last.
     """
 
     def __init__(
@@ -254,37 +255,64 @@ class FrontEndRoutes:
             web.HTTPMethodNotAllowed: a front end has the path, but not for this method.
         """
         kinds = dict.fromkeys((*(machine.kind for machine in self._machines.running), *self._configured))
-        routers = sorted(
-            (item for kind in kinds for item in self._routers_of(kind).items()), key=itemgetter(0)
-        )
-        wrong_method = None
-        for (_, is_typed), router in (*routers, ((ORIGINAL, True), self._built_in)):
+        routers = [(kind, *item) for kind in kinds for item in self._routers_of(kind).items()]
+        # Different patterns may match one URL, so ask every class. None stands for the built-in routes.
+        hits: dict[type[StateMachine] | None, tuple[bool, web.UrlMappingMatchInfo]] = {}
+        wrong_methods: list[tuple[bool, web.HTTPException]] = []
+        for kind, is_typed, router in (*routers, (None, True, self._built_in)):
             match = await router.resolve(request)
-            if isinstance(match.http_exception, web.HTTPNotFound):
-                continue
-            if is_typed and (match.http_exception is None or wrong_method is None):
-                request[TYPED_ERRORS] = True
             if match.http_exception is None:
-                request.match_info.update(match)
-                return self._routes[match.route]
-            wrong_method = match.http_exception if wrong_method is None else wrong_method
-        if wrong_method is not None:
-            raise wrong_method
+                hits.setdefault(kind, (is_typed, match))
+            elif not isinstance(match.http_exception, web.HTTPNotFound):
+                wrong_methods.append((is_typed, match.http_exception))
+        if hits:
+            is_typed, match = hits[self._choose(request, hits, kinds)]
+            if is_typed:
+                request[TYPED_ERRORS] = True
+            request.match_info.update(match)
+            return self._routes[match.route]
+        if wrong_methods:
+            is_typed, error = wrong_methods[0]
+            if is_typed:
+                request[TYPED_ERRORS] = True
+            raise error
         return None
+
+    def _choose(
+        self,
+        request: web.Request,
+        hits: Mapping[type[StateMachine] | None, tuple[bool, web.UrlMappingMatchInfo]],
+        kinds: Iterable[type[StateMachine]],
+    ) -> type[StateMachine] | None:
+        """Return whose route serves a request. That route rejects an ambiguous request, after authentication."""
+        first = next(iter(hits))
+        if first is None:
+            return None
+        method = hits[None][1].get("name") if None in hits else None
+        claimants = request[_CLAIMANTS] = frozenset(
+            kind for kind in kinds if kind in hits or method in methods_of(kind)
+        )
+        if len(hits) > 1:
+            name = machine_named_in_path(hits[first][1])
+            with suppress(HttpRefused):
+                kind = self._machines.find(request, claimants.__contains__, name=name).kind
+                return kind if kind in hits else None if None in hits else first
+        return first
 
     def _routers_of(self, kind: type[StateMachine]) -> _Routers:
         if kind not in self._routers:
             routers = self._routers[kind] = {}
-            routes: dict[tuple[Release, bool], list[Route]] = {}
+            routes: dict[bool, list[Route]] = {}
             try:
                 if kind not in self._handlers:
                     self._handlers[kind] = _load(kind)
                 for key, entry in self._handlers[kind].items():
-                    rank = _added_in(key, entry), isinstance(entry, FrontEndRoute)
-                    route = Route(*key, _role(entry), partial(self._answer, key), takes_limited_roles=True)
-                    routes.setdefault(rank, []).extend(with_named_variant(route))
-                for rank, ranked in routes.items():
-                    self._add(routers.setdefault(rank, web.UrlDispatcher()), ranked)
+                    route = Route(
+                        *key, _role(entry), partial(self._answer, key, entry), takes_limited_roles=True
+                    )
+                    routes.setdefault(isinstance(entry, FrontEndRoute), []).extend(with_named_variant(route))
+                for is_typed in sorted(routes):
+                    self._add(routers.setdefault(is_typed, web.UrlDispatcher()), routes[is_typed])
             except Exception as error:  # noqa: BLE001 - user code must not crash every node
                 self._log("cannot load an HTTP front end", machine=kind.name, error=describe_error(error))
         return self._routers[kind]
@@ -293,20 +321,17 @@ class FrontEndRoutes:
         for route in with_head_and_options(routes):
             self._routes[router.add_route(route.method, route.path, route.handler)] = route
 
-    async def _answer(self, key: tuple[str, str], request: web.Request) -> web.StreamResponse:
-        def match(kind: type[StateMachine]) -> Release | None:
-            self._routers_of(kind)
-            entry = self._handlers.get(kind, {}).get(key)
-            return None if entry is None else _added_in(key, entry)
-
-        path = _PLACEHOLDER.sub(r"{\1}", key[1])
+    async def _answer(self, key: tuple[str, str], found: _Entry, request: web.Request) -> web.StreamResponse:
+        if isinstance(found, FrontEndRoute) and "machine" in _query_parameters(found):
+            request[OWNS_PARAMETERS] = True
+        path, match = _PLACEHOLDER.sub(r"{\1}", key[1]), request[_CLAIMANTS].__contains__
         machine = self._machines.find(request, match, f"the route {path}")
-        if not match(machine.kind):
+        self._routers_of(machine.kind)
+        if (entry := self._handlers.get(machine.kind, {}).get(key)) is None:
             raise HttpRefused(404, f"the machine {machine.name} has nothing at {path}")
-        entry = self._handlers[machine.kind][key]
         if isinstance(entry, FrontEndRoute):
             raise_if_denied(request[PERMIT].why_denied_within(_role(entry), machine.name))
-            names = [parameter["name"] for parameter in entry.parameters if parameter["in"] == "query"]
+            names = _query_parameters(entry)
             check_query(request, names if entry.streams else [*names, *CALL_PARAMETERS])
             handler = entry.handler
             if entry.streams:
@@ -339,28 +364,23 @@ def typed_routes(kind: type[StateMachine]) -> list[FrontEndRoute]:
         return []
 
 
-def match_route(route: FrontEndRoute, kind: type[StateMachine]) -> Release | None:
+def match_route(route: FrontEndRoute, kind: type[StateMachine]) -> bool:
     """Match the classes whose front end has a route with the same method and path."""
-    key = route.method, route.path
     try:
-        entry = _load(kind).get(key)
+        return (route.method, route.path) in _load(kind)
     except Exception:  # noqa: BLE001 - user code, whose error `FrontEndRoutes` logs
-        return None
-    return None if entry is None else _added_in(key, entry)
+        return False
 
 
-def _added_in(key: tuple[str, str], entry: tuple[AccessRole, FrontEndHandler] | FrontEndRoute) -> Release:
-    name = _PLACEHOLDER.sub(r"{\1}", ":".join(key))
-    if isinstance(entry, FrontEndRoute):
-        return max(added_in(getattr(entry.handler, "__module__", ""), name), _FIRST_TYPED_ROUTES)
-    return added_in(getattr(entry[1], "__module__", ""), name)
+def _query_parameters(route: FrontEndRoute) -> list[str]:
+    return [parameter["name"] for parameter in route.parameters if parameter["in"] == "query"]
 
 
 @cache
 def _load(kind: type[StateMachine]) -> _Handlers:
     if not issubclass(kind, Machine):
         return {}
-    handlers: dict[tuple[str, str], tuple[AccessRole, FrontEndHandler] | FrontEndRoute] = {}
+    handlers: dict[tuple[str, str], _Entry] = {}
     has_function = False
     for name in (vars(base)["http_front_end"] for base in kind.__mro__ if "http_front_end" in vars(base)):
         if not name:
@@ -381,7 +401,7 @@ def _load(kind: type[StateMachine]) -> _Handlers:
     return handlers
 
 
-def _role(entry: tuple[AccessRole, FrontEndHandler] | FrontEndRoute) -> AccessRole:
+def _role(entry: _Entry) -> AccessRole:
     return AccessRole[entry.role.upper()] if isinstance(entry, FrontEndRoute) else entry[0]
 
 

@@ -13,6 +13,7 @@ import msgspec
 from aiohttp import web
 
 from raftlog import __version__
+from raftlog.machine.directory import sole_match
 from raftlog.machine.errors import MachineError
 from raftlog.machine.json_form import Components
 from raftlog.machine.method import Method
@@ -40,7 +41,6 @@ from raftlog.server.services.routing import (
     match_events,
     match_method,
     methods_of,
-    preferred_machines,
 )
 from raftlog.util.text import describe_error
 
@@ -71,7 +71,7 @@ def openapi_routes(first: type[StateMachine], machines: HttpMachines, *, v1: boo
     With `v1` the route is `/v1/openapi.json`, which omits the routes under `/call`.
 
     Calls of `first`, the class of group 0, appear under `/v1` and `/call`; the others' under `/machines/NAME`. So
-    do those calls of `first` that reach another state machine unless they have a name.
+    do those calls of `first` that need a name because another state machine has them too.
     """
 
     async def show(request: web.Request) -> web.Response:
@@ -102,7 +102,7 @@ def openapi_routes(first: type[StateMachine], machines: HttpMachines, *, v1: boo
 def _with_required_names(
     paths: Mapping[str, Mapping[str, Any]], running: Sequence[RunningMachine]
 ) -> dict[str, dict[str, Any]]:
-    """Move the operations of the first state machine under its name, where a request without the name would miss it."""
+    """Move the operations of the first state machine under its name, where a request without the name is ambiguous."""
     first = running[0]
     matches: dict[tuple[str, str], Match] = {("get", "/v1/events"): partial(match_events, ())}
     for name in methods_of(first.kind):
@@ -114,7 +114,7 @@ def _with_required_names(
     for path, operations in paths.items():
         for verb, operation in operations.items():
             match = matches.get((verb, path))
-            needs_name = match is not None and preferred_machines(running, match) != [first]
+            needs_name = match and sole_match([each for each in running if match(each.kind)]) != first
             moved.setdefault(f"{PREFIX}{first.name}{path}" if needs_name else path, {})[verb] = operation
     return moved
 

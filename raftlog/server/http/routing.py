@@ -25,7 +25,6 @@ from raftlog.server.services.routing import (
     UnclearMachine,
     find_machine,
     is_forwarded,
-    match_any,
     name_of,
     running_machines,
 )
@@ -38,6 +37,8 @@ PERMIT: web.RequestKey[Permit] = web.RequestKey("permit")
 """Request key of the caller's `Permit`. Set only on routes with `takes_limited_roles`."""
 TYPED_ERRORS: web.RequestKey[bool] = web.RequestKey("typed errors")
 """Request key that is set if errors have a type, a message, fields and `applied`. Older routes have only `error`."""
+OWNS_PARAMETERS: web.RequestKey[bool] = web.RequestKey("owns parameters")
+"""Request key that is set if a URL parameter `machine` is an argument, so that only the path names a state machine."""
 UNREADABLE_BODY = (web.RequestPayloadError, HttpProcessingError)
 """The errors from reading a malformed request body. Handlers let them through, and the port responds with 400."""
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -157,7 +158,7 @@ def check_query(request: web.Request, names: Collection[str], *, repeatable: Col
             400, "the URL's parameters are not UTF-8: encode text as UTF-8, then with %"
         ) from None
     for name in request.query:
-        if name not in names and name not in repeatable and name != "machine":
+        if name not in names and name not in repeatable and (name != "machine" or OWNS_PARAMETERS in request):
             known = ", ".join((*names, *repeatable))
             raise HttpRefused(400, f"unknown URL parameter {name!r}; expected {known}", fields={"path": name})
         if name not in repeatable and len(request.query.getall(name)) > 1:
@@ -242,7 +243,7 @@ class HttpMachines:
         return for_other_threads(node.replica(groups[0]).applier.machine) if groups else None
 
     def find(
-        self, request: web.Request, match: Match = match_any, description: str = "", *, name: str = ""
+        self, request: web.Request, match: Match | None = None, description: str = "", *, name: str = ""
     ) -> TargetMachine:
         """Return the state machine that the request names, or else the one whose class matches, by default the first.
 
@@ -267,7 +268,13 @@ class HttpMachines:
 
 def machine_named_in(request: web.Request) -> str:
     """Return the state machine name in the request's path or `machine` parameter, or "" if there is none."""
-    return request.match_info.get(_NAME) or request.query.get("machine", "")
+    in_query = "" if OWNS_PARAMETERS in request else request.query.get("machine", "")
+    return machine_named_in_path(request.match_info) or in_query
+
+
+def machine_named_in_path(match_info: Mapping[str, str]) -> str:
+    """Return the NAME of a path that begins with `/machines/NAME`, or "" for another path."""
+    return match_info.get(_NAME, "")
 
 
 def with_named_variant(route: Route) -> tuple[Route, Route]:

@@ -25,6 +25,7 @@ from raftlog.server.http.call_runner import (
 )
 from raftlog.server.http.calls import find_method
 from raftlog.server.http.routing import (
+    OWNS_PARAMETERS,
     HttpMachines,
     HttpRefused,
     Route,
@@ -73,6 +74,7 @@ class WatchStreams:
             lifetime.reschedule(0)
 
     async def _serve(self, request: web.Request) -> web.StreamResponse:
+        request[OWNS_PARAMETERS] = True
         response = web.StreamResponse(headers=_HEADERS)
         try:
             with suppress(TimeoutError):
@@ -117,7 +119,7 @@ class WatchStreams:
 def _read_arguments(request: web.Request, method: Method[..., ..., Any]) -> tuple[Any, ...]:
     names = method.call.names
     check_query(request, [*names, *(f"{name}:" for name in names)])
-    words = [f"{name}={value}".encode() for name, value in request.query.items() if name != "machine"]
+    words = [f"{name}={value}".encode() for name, value in request.query.items()]
     try:
         with user_code(FailureKind.INVALID, method.call.where, passes=(BadJson,)):
             return read_words(method, words)

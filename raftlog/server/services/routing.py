@@ -6,10 +6,9 @@ from typing import Any, NamedTuple, TypeAlias
 
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.topology import GroupName, Topology, shard_name
-from raftlog.machine.directory import NoSuchMachine, StableName, emits_since, event_name
+from raftlog.machine.directory import NoSuchMachine, StableName, sole_match
 from raftlog.machine.event import Position
 from raftlog.machine.method import Method
-from raftlog.machine.ready_made import ORIGINAL, Release, added_in, oldest
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import NoShardKey, call_in, fits_any_shard, shard_of, why_wrong_shard
 from raftlog.machine.split_routing import serving_group
@@ -20,8 +19,8 @@ from raftlog.transport.client.consistency import Level, LevelKind
 
 STILL_STARTING = "this node is still starting, or belongs to no cluster yet"
 
-Match: TypeAlias = Callable[[type[StateMachine]], Release | None]
-"""Returns since which release a class has what a request needs (`ready_made`), or None if the class lacks it."""
+Match: TypeAlias = Callable[[type[StateMachine]], bool]
+"""Returns whether a class has the method, the event types or the route that a request needs."""
 
 
 class UnclearMachine(NoSuchMachine):
@@ -42,6 +41,7 @@ class RunningMachine(NamedTuple):
     shards: int = 0
     """The number of shards, of which `group` is the first. 0 for a single group, which may be one shard."""
     descends_from_first: bool = False
+    has_default_name: bool = True
 
     @property
     def is_first(self) -> bool:
@@ -54,7 +54,13 @@ def running_machines(node: Node) -> list[RunningMachine]:
     machines = node.machines
     return [
         RunningMachine(
-            machine.group, machine.machine_name, kind, machine.by_name_only, machine.shards, machine.is_first
+            machine.group,
+            machine.machine_name,
+            kind,
+            machine.by_name_only,
+            machine.shards,
+            machine.is_first,
+            machine.has_default_name,
         )
         for machine in machines.directory.by_age
         if (kind := machines.class_of(machine.group)) is not None
@@ -157,12 +163,11 @@ def groups_of_all_shards(machine: RunningMachine, body: bytes, level: Level | No
     return [GroupId(machine.group + shard) for shard in range(machine.shards)]
 
 
-def find_machine(node: Node, name: str, match: Match, description: str) -> RunningMachine:
-    """Return the state machine called `name` or, if `name` is empty, the one whose class matches.
+def find_machine(node: Node, name: str, match: Match | None = None, description: str = "") -> RunningMachine:
+    """Return the state machine called `name` or, if `name` is empty, the only one whose class matches (`sole_match`).
 
-    Only the classes that have matched for the longest count, so that an upgrade never redirects existing programs.
-    Among those group 0 wins, so that adding a state machine does not either. If group 0 is the only state machine, it
-    gets every unnamed request. `description` explains `match` in error messages, as in "the method put".
+    The first state machine gets an unnamed request if there is no other, or no `match`. `description` explains `match`
+    in error messages, as in "the method put".
 
     Raises:
         NoSuchMachine: no state machine matches.
@@ -172,19 +177,20 @@ def find_machine(node: Node, name: str, match: Match, description: str) -> Runni
     if name:
         return _named(node, name)
     running = running_machines(node)
-    listed = node.machines.directory.by_age
-    has_first = bool(running) and running[0].is_first
-    if has_first and (match(running[0].kind) == ORIGINAL or (len(listed) == 1 and not node.machines.awaited)):
+    if running and running[0].is_first and (match is None or not has_several_machines(node)):
         return running[0]
+    listed = node.machines.directory.by_age
+    if match is None:
+        raise MachineNotReady(STILL_STARTING)
     if node.machines.awaited or len(running) < len(listed):
         raise MachineNotReady(
             f"this node does not run all state machines, and cannot tell which of them has {description}: "
             "name it, or ask another node"
         )
-    candidates = preferred_machines(running, match)
-    if len(candidates) == 1:
-        return candidates[0]
-    if matches := [machine for machine in running if match(machine.kind)]:
+    matches = [machine for machine in running if match(machine.kind)]
+    if (found := sole_match(matches)) is not None:
+        return found
+    if matches:
         names = ", ".join(machine.name for machine in matches)
         raise UnclearMachine(
             f"it is unclear which state machine with {description} is meant: name one of {names}"
@@ -193,15 +199,9 @@ def find_machine(node: Node, name: str, match: Match, description: str) -> Runni
     raise error(f"no state machine has {description}; the cluster has: {', '.join(map(str, listed))}")
 
 
-def preferred_machines(running: Sequence[RunningMachine], match: Match) -> list[RunningMachine]:
-    """Return the state machines that have the best claim to an unnamed request. Several make it ambiguous."""
-    releases = {
-        machine: release
-        for machine in running
-        if not machine.by_name_only and (release := match(machine.kind))
-    }
-    candidates = oldest(list(releases), releases.__getitem__)
-    return candidates[:1] if candidates and candidates[0].is_first else candidates
+def has_several_machines(node: Node) -> bool:
+    """Return whether the cluster has more than one state machine, counting those that the node's flags will add."""
+    return len(node.machines.directory.by_age) > 1 or bool(node.machines.awaited)
 
 
 def find_by_method(node: Node, name: str, method: str) -> RunningMachine:
@@ -213,20 +213,14 @@ def find_by_method(node: Node, name: str, method: str) -> RunningMachine:
     return find_machine(node, name, partial(match_method, method), f"the method {method}")
 
 
-def match_any(kind: type[StateMachine]) -> Release:
-    """Match every class, so that a request without a name goes to group 0."""
-    return ORIGINAL
-
-
-def match_method(name: str, kind: type[StateMachine]) -> Release | None:
+def match_method(name: str, kind: type[StateMachine]) -> bool:
     """Match the classes that have a command or query with this name or alias."""
-    method = methods_of(kind).get(name)
-    return None if method is None else added_in(method.__module__, name)
+    return name in methods_of(kind)
 
 
-def match_events(names: Collection[str], kind: type[StateMachine]) -> Release | None:
+def match_events(names: Collection[str], kind: type[StateMachine]) -> bool:
     """Match the classes that emit all event types with these names, or any events if `names` is empty."""
-    return emits_since(map(event_name, kind.emits), names)
+    return bool(kind.emits) and {event.__name__ for event in kind.emits}.issuperset(names)
 
 
 @cache

@@ -18,7 +18,6 @@ from raftlog.machine.calls import is_query, method_named
 from raftlog.machine.json_calls import error_fields, read_arguments, read_words, result_form, signature_of
 from raftlog.machine.method import Method
 from raftlog.machine.older_json import decode_arguments, result_json
-from raftlog.machine.ready_made import ORIGINAL
 from raftlog.machine.result import Kind, Result, result_too_large
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
@@ -41,9 +40,8 @@ from raftlog.server.services.routing import (
     RunningMachine,
     find_by_method,
     find_machine,
+    has_several_machines,
     is_placed,
-    match_any,
-    match_method,
     name_of,
     running_machines,
 )
@@ -187,10 +185,7 @@ def _machine(node: Node, first: type[Machine] | None, request: pb.CallRequest) -
         raise CallRefused(
             Code.INVALID_ARGUMENT, "a state machine has one group: give its name or its number, not both"
         )
-    is_for_first = not request.method or (
-        first is not None and match_method(request.method, first) == ORIGINAL
-    )
-    if request.machine or not (request.group or is_for_first):
+    if request.machine or (request.method and not request.group and has_several_machines(node)):
         return find_by_method(node, request.machine, request.method)
     group = GroupId(request.group)
     if group == META_GROUP and not (own := node.machines.directory.topology[group]).is_public:
@@ -205,7 +200,7 @@ def _machine(node: Node, first: type[Machine] | None, request: pb.CallRequest) -
 
 def _methods(node: Node, name: str, permit: Permit | None) -> list[pb.MethodInfo]:
     """Describe the methods of the named state machine, or of all that the caller may read."""
-    machines = [find_machine(node, name, match_any, "")] if name else running_machines(node)
+    machines = [find_machine(node, name)] if name else running_machines(node)
     methods = []
     for machine in machines:
         denial = None if permit is None else permit.why_denied_within(AccessRole.READ, machine.name)

@@ -24,7 +24,8 @@ pytestmark = pytest.mark.real
 MACHINES = {"notes": Notes, "drafts": Notes, "purse": Purse, "shop": Shop, "kv": KeyValue}
 CALLS = [
     # machine, method, arguments, the value or a part of the refusal, the status over HTTP
-    ("", "add", [2], 2, 200),  # the first machine's, although others have one of this name
+    ("", "add", [2], "name one of counter, purse", 400),
+    ("counter", "add", [2], 2, 200),
     ("purse", "add", ["a", 1], 100, 200),
     ("", "note", ["a"], 1, 200),  # `drafts` gets only calls that name it
     ("Drafts", "all", [], [], 200),
@@ -50,7 +51,7 @@ async def test_http_calls_find_their_machine(tmp_path, path):
             assert answer.status == status, found
             assert found == expected if status == 200 else expected in found["error"]
         for _ in range(20):
-            await http.post("/call/add", json=[1])
+            await http.post("/machines/counter/call/add", json=[1])
         index = (await http.post("/call/note", json=["b"])).headers["Raftlog-Index"]
         assert int(index) == server.node.applied(server.node.machines.directory.named("notes").group)
 
@@ -91,9 +92,11 @@ async def test_events_and_the_description_cover_all_machines(tmp_path):
 
         text = await (await http.get("/openapi.json")).text()
         document = json.loads(text)
-        assert {"/call/add", "/machines/purse/call/add", "/machines/drafts/call/note"} <= set(
-            document["paths"]
-        )
+        assert {
+            "/machines/counter/call/add",
+            "/machines/purse/call/add",
+            "/machines/drafts/call/note",
+        } <= set(document["paths"])
         schemas = document["components"]["schemas"]
         assert set(re.findall(r'#/components/schemas/([^"]+)', text)) <= set(schemas)
         assert schemas["shop.put_arguments"]["required"] != schemas["kv.put_arguments"]["required"]

@@ -3,7 +3,7 @@
 import asyncio
 import json
 import ssl
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, nullcontext
 from operator import itemgetter
 
 import msgspec
@@ -172,9 +172,8 @@ async def test_the_tables_beside_a_machine_are_not_for_limited_roles(tmp_path):
         for caller, machine, number, body, is_query, is_allowed in calls:
             async with client_of(server, tmp_path, caller) as client:
                 raw = client.machine(machine).options(machine=number)
-                result = await (raw.read if is_query else raw.execute)(body)
-            found = (result.kind, b"this needs the role" in result.body)
-            assert found == ((Kind.OK, False) if is_allowed else (Kind.FAILED, True)), (caller, machine, body)
+                with nullcontext() if is_allowed else pytest.raises(CallFailed, match="this needs the role"):
+                    assert (await (raw.read if is_query else raw.execute)(body)).kind is Kind.OK
 
 
 class Mirrored(Topics):
@@ -214,7 +213,7 @@ def test_a_link_needs_the_roles_for_both_ends(tmp_path, link, roles):
 
 
 PAGES = [
-    ("GET", "/events", "reader"),
+    ("GET", "/machines/kv/events", "reader"),
     ("GET", "/events?kind=Written", "reader clerk"),
     ("GET", "/machines/drafts/events", "reader"),
     ("GET", "/db/query?q=select+1", "reader clerk"),

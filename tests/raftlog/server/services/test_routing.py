@@ -1,19 +1,20 @@
 """Which state machine gets a request that names none."""
 
-from functools import partial
+from contextlib import suppress
+from itertools import permutations
 
 import aiohttp
 import pytest
 from aiohttp import web
 
-from raftlog import Context, Event, FrontEndRoute, Machine, command
+from raftlog import CallFailed, Context, Event, FrontEndRoute, Machine, command
 from raftlog.admin.json_calls import call_method
 from raftlog.core.ids import GroupId
-from raftlog.server.services.routing import RunningMachine, match_method, preferred_machines
+from raftlog.machine.directory import MachineDirectory, NoSuchMachine, ServedMachine
 from statemachines.kv import KeyValue
-from statemachines.lists import Lists
-from statemachines.sql import Sql
 from tests.support.servers import HERE, member_of_all
+
+DEFAULTS = {"key": "", "level": "", "tls": None, "timeout": 60}
 
 
 class BulkDeleted(Event):
@@ -28,94 +29,104 @@ class Visits(Machine, emits=[BulkDeleted]):
         context.emit(BulkDeleted(page))
         return "visits"
 
-    @command
-    def put(self) -> None: ...
-
-    @command
-    def admit(self) -> None: ...
-
 
 class Inherits(KeyValue):
     pass
 
 
-class Overrides(KeyValue):
-    @command
-    def increment(self) -> None: ...
-
-
-class Mirror(Machine):
-    http_front_end = f"{__name__}:ROUTES"
-
-
 async def own_page(node, request):
-    return web.Response(text="visits")
+    return web.Response(text="visits " + request.query.get("machine", ""))
 
 
 def routes(kind):
-    return [("GET", "/kv", "read", own_page)]
+    return [("GET", "/kv/total", "read", own_page), ("POST", "/v1/count", "read", own_page)]
 
 
-ROUTES = [FrontEndRoute("GET", "/kv", "read", own_page, name="mirror")]
+class Presses(Machine):
+    http_front_end = f"{__name__}:ROUTES"
 
 
-@pytest.mark.parametrize(
-    "classes, method, expected",
-    [
-        ((KeyValue, Visits), "put", [KeyValue]),
-        ((Visits, KeyValue), "put", [Visits]),
-        ((Sql, KeyValue, Visits), "put", [KeyValue, Visits]),
-        ((KeyValue, Visits), "increment", [Visits]),
-        ((Visits, KeyValue), "increment", [Visits]),
-        ((Sql, KeyValue, Visits), "increment", [Visits]),
-        ((Sql, KeyValue), "increment", [KeyValue]),
-        ((Sql, Visits), "admit", [Visits]),
-        ((KeyValue, Lists), "txn", [Lists]),
-        ((Inherits, Visits), "increment", [Visits]),
-        ((KeyValue, Inherits), "increment", [KeyValue]),
-        ((KeyValue, Overrides), "increment", [Overrides]),
-        ((Overrides, Visits), "increment", [Overrides]),
-        ((KeyValue, Overrides, Visits), "increment", [Overrides, Visits]),
-    ],
-)
-def test_the_oldest_method_wins_and_then_the_first_state_machine(classes, method, expected):
-    running = [RunningMachine(GroupId(group), kind.name, kind) for group, kind in enumerate(classes)]
-    assert [
-        machine.kind for machine in preferred_machines(running, partial(match_method, method))
-    ] == expected
+ROUTES = [
+    FrontEndRoute(
+        "GET", "/presses", "read", own_page, name="p", parameters=[{"name": "machine", "in": "query"}]
+    )
+]
+
+
+def test_adding_a_state_machine_never_redirects_the_calls_of_a_class():
+    machines = [("kv", "KeyValue"), ("cache", "KeyValue"), ("shop", "Shop"), ("outlet", "Shop")]
+    for order in permutations(machines):
+        served, reached = [], {"KeyValue": set(), "Shop": set()}
+        for group, (name, kind) in enumerate(order):
+            served.append(
+                ServedMachine(
+                    group=GroupId(group),
+                    name=name,
+                    classes=tuple(dict.fromkeys((kind, "KeyValue"))),
+                    by_name_only=any(older.classes[0] == kind for older in served),
+                    has_default_name=name in ("kv", "shop"),
+                )
+            )
+            for wanted, names in reached.items():
+                with suppress(NoSuchMachine):
+                    names.add(MachineDirectory(tuple(served), changes=1).of_class(wanted).name)
+        assert [len(names) for names in reached.values()] == [1, 1], order
 
 
 @pytest.mark.real
 @pytest.mark.medium
-async def test_what_the_key_value_store_gained_later_reaches_a_users_class_at_every_entrance(tmp_path):
+async def test_a_shared_name_is_rejected_at_every_entrance_until_it_is_qualified(tmp_path):
     async with (
         member_of_all(tmp_path, KeyValue, {"visits": Visits}, http=HERE) as server,
         aiohttp.ClientSession(f"http://{server.http_address}") as http,
     ):
-        assert await (await http.post("/call/increment", json=["home"])).json() == "visits"
-        assert await (await http.post("/v1/increment", json={"page": "home"})).json() == {"result": "visits"}
-        defaults = {"key": "", "level": "", "tls": None, "machine": "", "timeout": 60}
-        assert (await call_method([server.advertised], "increment", [b"home"], **defaults)).value == "visits"
-        assert await (await http.get("/kv")).text() == "visits"
-        async with http.get("/v1/events?kind=BulkDeleted") as events:
-            await events.content.readuntil(b"home")
-        assert await (await http.post("/v1/count", json={})).json() == {"result": 0}
-        assert (await http.post("/machines/kv/v1/increment", json={"key": "n"})).status == 200
-        assert (await http.get("/kv/n")).status == 200
+        for verb, path in (
+            ("POST", "/call/increment"),
+            ("POST", "/v1/increment"),
+            ("POST", "/v1/all-shards/increment"),
+            ("GET", "/v1/watch/increment"),
+            ("GET", "/v1/events?kind=BulkDeleted"),
+            ("GET", "/events"),
+            ("GET", "/kv/total"),  # two different patterns
+            ("POST", "/v1/count"),  # a route and a method
+        ):
+            response = await http.request(verb, path)
+            assert (response.status, "name one of kv, visits" in await response.text()) == (400, True), path
+        reply = await call_method([server.advertised], "increment", [b"home"], machine="", **DEFAULTS)
+        assert "name one of kv, visits" in reply.reason
+
+        reply = await call_method([server.advertised], "increment", [b"home"], machine="visits", **DEFAULTS)
+        assert reply.value == "visits"
+        assert await (await http.post("/machines/kv/v1/increment", json={"key": "total"})).json() == {
+            "result": 1
+        }
+        assert await (await http.get("/machines/kv/kv/total")).text() == "1"
+        assert await (await http.get("/machines/visits/kv/total")).text() == "visits "
+        assert await (await http.post("/machines/kv/v1/count")).json() == {"result": 1}
+        assert (await http.post("/v1/get", json={"key": "total"})).status == 200
 
         paths = (await (await http.get("/openapi.json")).json())["paths"]
-        assert {"/v1/put", "/v1/txn", "/machines/kv/v1/increment", "/machines/kv/call/increment"} <= set(
-            paths
-        )
+        assert {"/v1/put", "/machines/kv/v1/increment", "/machines/kv/call/increment"} <= set(paths)
         assert {"/v1/increment", "/call/increment"}.isdisjoint(paths)
-        assert ("get" in paths["/kv"], "get" in paths["/machines/kv/kv"]) == (False, True)
 
 
 @pytest.mark.real
 @pytest.mark.medium
-async def test_the_key_value_store_keeps_a_route_that_it_had_before_a_user_could(tmp_path):
+async def test_a_further_instance_leaves_the_requests_of_the_first_alone(tmp_path):
     async with (
-        member_of_all(tmp_path, KeyValue, {"mirror": Mirror}, http=HERE) as server,
+        member_of_all(tmp_path, KeyValue, {"cache": KeyValue, "presses": Presses}, http=HERE) as server,
         aiohttp.ClientSession(f"http://{server.http_address}") as http,
     ):
-        assert (await http.get("/kv")).content_type == "application/json"
+        await http.post("/v1/increment", json={"key": "n"})
+        assert await (await http.get("/machines/kv/kv/n")).text() == "1"
+        assert (await http.get("/machines/cache/kv/n")).status == 404
+        assert await (await http.get("/presses?machine=kv")).text() == "visits kv"
+
+
+@pytest.mark.real
+@pytest.mark.medium
+async def test_the_method_of_a_shared_base_class_must_be_qualified(tmp_path):
+    async with member_of_all(tmp_path, KeyValue, {"inherits": Inherits}) as server, server.client() as client:
+        with pytest.raises(CallFailed, match="name one of kv, inherits"):
+            await client.call(Inherits.increment, "n")
+        assert await client.machine("inherits").call(Inherits.increment, "n") == 1
