@@ -96,7 +96,7 @@ class Coverage(msgspec.Struct):
     answered: dict[str, int] = {}
     """The number of successful calls, by method."""
     raised: dict[str, int] = {}
-    """How often each declared error was raised."""
+    """How often each class of errors was raised, itself or as a subclass."""
     left_out: dict[str, str] = {}
     """By method, a description of a call that was dropped because its arguments may explain its exception."""
     stopped_early: list[str] = []
@@ -295,7 +295,8 @@ class _LogBuilder:
                     self._succeeded.add(body)
                     self._calls.add_result(body, result)
                 elif result.kind is Kind.ERROR:
-                    _count(self._log.reached.raised, type(method.call.decode_error(result.body)).__name__)
+                    for error in type(method.call.decode_error(result.body)).__mro__:
+                        _count(self._log.reached.raised, error.__name__)
         if self._errors or self._counter.steps > _MAX_LOG_STEPS:
             raise _EndOfLog
         state = access_to(self._machine)
