@@ -287,6 +287,13 @@ class Operator:
         """
         return await self.call(address, methods.ACCEPT_REPLAY, methods.AcceptReplay(machine))
 
+    async def dismiss_notices(self, address: str, machine: str = "") -> list[tuple[str, str]]:
+        """End a node's notices that wait for an operator, and return the state machine and text of each.
+
+        Raises Unreachable or Refused.
+        """
+        return await self.call(address, methods.DISMISS_NOTICES, methods.AcceptReplay(machine))
+
     async def read_log(self, address: str, wanted: LogRequest, timeout: float) -> LogResponse:
         """Read a batch of the entries that a node has applied. Raises Unreachable or Refused."""
         return await self.call(address, methods.READ_LOG, wanted, timeout)

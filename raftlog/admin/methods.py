@@ -143,7 +143,7 @@ class CompareStates(NamedTuple):
 
 
 class AcceptReplay(NamedTuple):
-    """The state machine whose replay is accepted; empty for all."""
+    """The state machine whose replay is accepted, or whose notices are dismissed; empty for all."""
 
     machine: str
 
@@ -302,6 +302,7 @@ ACCEPT_REPLAY = AdminMethod(
     _by_name(AcceptReplay, pb.AcceptReplayRequest),
     Codec(pb.AcceptReplayReply, codec.accepted_message, codec.read_accepted),
 )
+DISMISS_NOTICES = AdminMethod("DismissNotices", ACCEPT_REPLAY.request, ACCEPT_REPLAY.response)
 SNAPSHOT = AdminMethod(
     "Snapshot",
     _by_name(Snapshot, pb.SnapshotRequest),

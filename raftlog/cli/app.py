@@ -69,7 +69,8 @@ _COMMANDS_BY_TASK = {
         "history": "List, search and replay the commands in an archive.",
     },
     "Repair": {
-        "accept": "Accept a replay that differs from what was acknowledged.",
+        "dismiss": "End the notices that you have read. No data changes.",
+        "accept": "Give up acknowledged state that a replay does not reproduce.",
         "skip": "Make a stopped node skip a command that cannot be applied.",
         "readdress": "Set new member addresses on a stopped node.",
         "salvage": "Back up a survivor of a cluster that lost its quorum.",

@@ -108,7 +108,7 @@ class Notice(StrEnum):
     STATE_UNVERIFIED = auto()
     """A deployment has replayed commands in another environment, without a digest of the state.
 
-    `raftlog accept` ends this notice.
+    `raftlog dismiss` ends this notice.
     """
     TABLES_NEED_SPACE = auto()
     """The tables have nine tenths of the size that the disks have space for, or more."""
@@ -117,7 +117,7 @@ class Notice(StrEnum):
     TIMER_FAILED = auto()
     """A timer's command has failed in the last hour."""
     VALUES_DROPPED = auto()
-    """A deployment has dropped attributes. `raftlog accept` ends this notice."""
+    """A deployment has dropped attributes. `raftlog dismiss` ends this notice."""
     # Of the node.
     AWAITS_RESTART = auto()
     """The node has learned the cluster's hash seed, and restarts by itself when its turn comes."""
@@ -162,8 +162,6 @@ DEPLOYMENT_NOTICES = frozenset(
     )
 )
 """The notices of nodes that work fully. The cluster's status shows them with the deployments."""
-ACKNOWLEDGED = "it has shown a notice: "
-"""Begins the text of a notice that `raftlog accept` has ended, as opposed to a difference that it has accepted."""
 
 
 class Condition(msgspec.Struct, frozen=True):

@@ -484,6 +484,13 @@ class Replica:
         self.context.schedule_full_run()
         return accepted
 
+    def dismiss_notices(self) -> list[str]:
+        """End the notices that wait for an operator, and return their sentences."""
+        dismissed = self.state.replay.dismiss_notices()
+        for text in dismissed:
+            self._on_event(f"an operator has dismissed the notice that {text}", {})
+        return dismissed
+
     # -- status
 
     @property

@@ -22,15 +22,15 @@ KNOWN_CHECKS = {
     "state_digest": ("a replay that changes the state but no result goes unnoticed", "at the next digest"),
     "replay": (
         "old commands with another outcome under changed code go unnoticed, below feature level 10",
-        "with `raftlog accept`, or a restart",
+        "with `raftlog dismiss`, or a restart",
     ),
     "class_upgrade": (
         "a changed class that behaves differently goes unnoticed",
-        "with `raftlog accept`, or a restart",
+        "with `raftlog dismiss`, or a restart",
     ),
     "shard_routes": (
         "a change that sends existing keys to other shards goes unnoticed",
-        "with `raftlog accept`, or a restart",
+        "with `raftlog dismiss`, or a restart",
     ),
     "class_sources": (
         "the class's sources are not stored, so the next deployment needs a peer's state",

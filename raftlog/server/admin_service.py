@@ -45,6 +45,7 @@ from raftlog.core.membership_change import AddLearner, Change, Describe, Remove,
 from raftlog.core.placement import PlacementChange
 from raftlog.core.raft import Raft
 from raftlog.core.ready import Busy, ChangeProposal, ChangeRefusal, ChangeRefused, NotLeader, Proposal
+from raftlog.core.topology import Group
 from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.machine.call_errors import CallError
 from raftlog.machine.calls import decode_result, encode_call, version_of
@@ -247,16 +248,24 @@ class OperatorService:
     def accept_replay(self, machine: str) -> list[tuple[str, str]]:
         """Accept the differences in the replay of one state machine or of all. Return the name and text of each."""
         node = self._node()
-        topology = node.machines.directory.topology
-        if not (chosen := topology.storing(machine) if machine else topology.groups):
-            raise CallRefused(Code.NOT_FOUND, topology.why_unknown(machine))
-        differences = [
+        return [
             (group.name, text)
-            for group in chosen
+            for group in _groups_storing(node, machine)
             if node.serves(group.id)
             for text in node.replica(group.id).accept_replay()
         ]
-        return differences + [
+
+    def dismiss_notices(self, machine: str) -> list[tuple[str, str]]:
+        """End the notices of one state machine or of all. Return the name and text of each."""
+        node = self._node()
+        chosen = _groups_storing(node, machine)
+        notices = [
+            (group.name, text)
+            for group in chosen
+            if node.serves(group.id)
+            for text in node.replica(group.id).dismiss_notices()
+        ]
+        return notices + [
             (group.name, f"the check {name} was skipped")
             for group in chosen
             for name in STARTUP_CHECKS
@@ -579,6 +588,14 @@ def _check_code(node: Node, group: GroupId) -> None:
     if node.stands_by(group):
         reason = f"it takes no snapshot of group {group}, because its code is not in force: use another node"
         raise CallRefused(Code.FAILED_PRECONDITION, reason)
+
+
+def _groups_storing(node: Node, machine: str) -> Sequence[Group]:
+    """Return the groups of a state machine or shard, or all groups for an empty name."""
+    topology = node.machines.directory.topology
+    if not (chosen := topology.storing(machine) if machine else topology.groups):
+        raise CallRefused(Code.NOT_FOUND, topology.why_unknown(machine))
+    return chosen
 
 
 def _check_replay(node: Node, group: GroupId, *, accepts_export: bool = False) -> None:

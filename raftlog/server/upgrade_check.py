@@ -69,7 +69,7 @@ _MAX_ATTEMPTS = 3
 """How often a running node starts a comparison whose files it has meanwhile compacted."""
 
 _CLASS, _ROUTES, _REPLAY = STARTUP_CHECKS = "class_upgrade", "shard_routes", "replay"
-"""The checks that have only one chance to run. `raftlog accept` ends their warnings."""
+"""The checks that have only one chance to run. `raftlog dismiss` ends their warnings."""
 _SOURCES = "class_sources"
 
 _MAX_CHANGES = 10
@@ -585,7 +585,7 @@ class MachineCheck:
             check.report_skipped(
                 _REPLAY,
                 f"other code has acknowledged the entries {recorded[0]} to {recorded[-1]}, and their outcome may "
-                "have changed. Check your data, then run `raftlog accept`",
+                "have changed. Check your data, then run `raftlog dismiss`",
             )
 
     def may_finish(self, groups: Sequence[GroupId], in_force: Mapping[GroupId, Code]) -> bool:

@@ -28,8 +28,8 @@ _POLLS_PER_STATUS = 5
 _LOG_POLL_SECONDS = 0.01
 _PREPARED = re.compile(rb"its new code can take over the state|event=serving")
 _GO_BACK = re.compile(r"start ([\w, ]+) with the previous release")
-_DROPPED = re.compile(r"the new code drops .*`raftlog accept` ends this notice")
-_UNVERIFIED = re.compile(r"check your data.*`raftlog accept` ends this notice")
+_DROPPED = re.compile(r"the new code drops .*`raftlog dismiss` ends this notice")
+_UNVERIFIED = re.compile(r"check your data.*`raftlog dismiss` ends this notice")
 
 
 class _GoBack(Exception):
@@ -177,7 +177,7 @@ class Rollout:
                 self._tally.update(
                     {"acknowledged drops": int(bool(drops)), "unverified states": int(bool(doubts))}
                 )
-                await self.raftlog("accept")
+                await self.raftlog("dismiss")
             return "; ".join(messages[:1])
 
         await self.until("the status is clean", why_unsettled)

@@ -5,13 +5,12 @@ from collections.abc import Sequence
 
 import click
 
-from raftlog.admin import Absent, Forbidden, Operator, Refused, StatusReply, Unreachable
-from raftlog.admin.status import cluster_statuses, cluster_warnings
+from raftlog.admin import Operator
+from raftlog.admin.approvals import Approved, approve_on_all, dismissible_notices, find_members
+from raftlog.admin.status import cluster_warnings
 from raftlog.cli.exit_codes import CommandFailed
 from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.cli.terminal import print_note
-from raftlog.core.versions import RECORDS_RESULTS
-from raftlog.node.conditions import ACKNOWLEDGED
 
 
 @click.command("accept")
@@ -38,85 +37,45 @@ def command(invocation: Invocation, machine: str | None, *, yes: bool) -> None:
       commands. The others may serve until they hear from it.
 
     The command also confirms that a fault in the log of an earlier release is not new. The nodes then take snapshots
-    again, and the feature level rises. It approves the loss for which a node has rejected new code. It also ends the
-    notices about dropped values, unverified states, and checks of a changed class that could not run.
+    again, and the feature level rises. It approves the loss for which a node has rejected new code.
 
-    In a terminal, the command shows the cluster's warnings and asks first, except with --yes or --json.
+    In a terminal, the command shows the cluster's warnings and asks first, except with --yes or --json. It ends no
+    notice: `raftlog dismiss` does. While a notice is shown, a script must confirm with --yes that it means the loss.
 
-    Exit code 1: a node did not respond; repeat the command when it does.
+    Exit code 1: a node did not respond, so repeat the command when it does; or there are only notices.
     """
+    members = invocation.run(find_members)
+    notices = dismissible_notices(members.nodes.values())
     # A script that captures the output may still have the terminal as its input, and nobody would see the question.
     if not (yes or invocation.json) and sys.stdin.isatty() and sys.stderr.isatty():
-        _confirm(invocation, machine)
-    rows, missing = invocation.run(lambda operator, addresses: _accept(operator, addresses, machine))
-    notices = [
-        {
-            "node": row["node"],
-            "machine": row["machine"],
-            "notice": row["difference"].removeprefix(ACKNOWLEDGED),
-        }
-        for row in rows
-        if row["difference"].startswith(ACKNOWLEDGED)
-    ]
-    rows = [row for row in rows if not row["difference"].startswith(ACKNOWLEDGED)]
-    lines = [f"{row['node']}: accepted that {row['difference']} ({row['machine']})" for row in rows]
-    lines += [f"{row['node']}: no longer shows that {row['notice']} ({row['machine']})" for row in notices]
+        for warning in (*cluster_warnings(members.nodes), *members.missing):
+            print_note(f"warning: {warning}")
+        click.confirm(
+            f"Accept all differences and losses in {repr(machine) if machine else 'every state machine'}? "
+            "Acknowledged state that differs is lost for good.",
+            abort=True,
+            err=True,
+        )
+    elif notices and not yes:
+        raise CommandFailed(
+            "`raftlog accept` discards acknowledged state that differs, and the cluster shows a notice: end the notice "
+            f"with `raftlog dismiss`, or confirm the loss with --yes. Nothing was changed. {notices[0]}"
+        )
+
+    async def accept(operator: Operator, _: Sequence[str]) -> tuple[list[Approved], list[str]]:
+        return await approve_on_all(members, lambda address: operator.accept_replay(address, machine or ""))
+
+    accepted, missing = invocation.run(accept)
+    problem = "; ".join(missing)
+    if notices and not (accepted or problem):
+        problem = "`raftlog accept` ends no notice: run `raftlog dismiss`"
+    rows = [{"node": each.node, "machine": each.machine, "difference": each.text} for each in accepted]
+    lines = [f"{each.node}: accepted that {each.text} ({each.machine})" for each in accepted]
     invocation.report(
-        {"accepted": rows, "acknowledged": notices, "missing": missing},
+        {"accepted": rows, "missing": missing},
         *(lines or ["no node has a difference to accept"]),
-        failed=CommandFailed("; ".join(missing)) if missing else None,
+        failed=CommandFailed(problem) if problem else None,
     )
-
-
-def _confirm(invocation: Invocation, machine: str | None) -> None:
-    statuses = invocation.run(cluster_statuses)
-    if not any(isinstance(status, StatusReply) for status in statuses.values()):
-        raise next(error for error in statuses.values() if isinstance(error, Exception))
-    for warning in cluster_warnings(statuses):
-        print_note(f"warning: {warning}")
-    click.confirm(
-        f"Accept all differences and losses in {repr(machine) if machine else 'every state machine'}? "
-        "Acknowledged state that differs is lost for good.",
-        abort=True,
-        err=True,
-    )
-
-
-async def _accept(
-    operator: Operator, addresses: Sequence[str], machine: str | None
-) -> tuple[list[dict[str, str]], list[str]]:
-    """Ask every member, which needs no leader. Return the accepted differences, and an error for each other member."""
-    statuses = await operator.statuses(addresses)
-    nodes = {
-        status.node_id: (at, status) for at, status in statuses.items() if isinstance(status, StatusReply)
-    }
-    if not nodes:
-        raise next(error for error in statuses.values() if isinstance(error, Exception))
-    members = {
-        member.id: member
-        for _, status in nodes.values()
-        for group in status.groups[:1]
-        for member in group.members
-    }
-    others = {member.client_address: member for member in members.values() if member.id not in nodes}
-    rows, missing = [], []
-    for address, status in (await operator.statuses(list(others))).items():
-        if isinstance(status, StatusReply):
-            nodes[status.node_id] = address, status
-        else:
-            missing.append(f"{others[address].name} was not asked: {status}")
-    for address, status in nodes.values():
-        if status.can.level < RECORDS_RESULTS:
-            continue
-        try:
-            accepted = await operator.accept_replay(address, machine or "")
-        except Absent, Forbidden:
-            raise
-        except (Unreachable, Refused) as error:
-            missing.append(f"{status.name} may not have accepted: {error}")
-        else:
-            rows += [{"node": status.name, "machine": name, "difference": text} for name, text in accepted]
-    return rows, missing
 
 
 add_connection_flags(command)

@@ -17,7 +17,7 @@ from raftlog.core.versions import RECORDS_RESULTS
 from raftlog.machine.applying.faults import ReplayDiffers
 from raftlog.machine.applying.state_parts import AttributeDigest
 from raftlog.machine.result import Kind
-from raftlog.node.conditions import ACKNOWLEDGED, Condition, Notice, Problem
+from raftlog.node.conditions import Condition, Notice, Problem
 from raftlog.node.context import GroupContext
 from raftlog.node.results import OLD_FAULT_TEXT, REPLAY_DIFFERS_TEXT
 from raftlog.node.results.expected_results import (
@@ -167,7 +167,7 @@ class ReplayCheck:
         if self.has_fault:
             yield Condition(Problem.REPLAY_UNCONFIRMED, self.warning)
         for name, sentence in self._header.notices:
-            yield Condition(Notice(name), f"{sentence}. `raftlog accept` ends this notice")
+            yield Condition(Notice(name), f"{sentence}. `raftlog dismiss` ends this notice")
 
     @property
     def records_states(self) -> bool:
@@ -246,8 +246,14 @@ class ReplayCheck:
             self._keep(has_stopped=True)
 
     def add_notice(self, name: Notice, sentence: str) -> None:
-        """Show a notice, also after restarts, until an operator acknowledges it."""
+        """Show a notice, also after restarts, until an operator dismisses it."""
         self._keep(notices=(*self._header.notices, (name.value, sentence))[-_MAX_NOTICES:])
+
+    def dismiss_notices(self) -> list[str]:
+        """End all notices, and return their sentences."""
+        if notices := self._header.notices:
+            self._keep(notices=())
+        return [sentence for _, sentence in notices]
 
     def _keep(self, **changes: object) -> None:
         self._header = msgspec.structs.replace(self._header, **changes)
@@ -459,6 +465,4 @@ class ReplayCheck:
             self._applier.gate.checks_digests_after = max(self._applier.gate.checks_digests_after, last)
             self._begin_epoch(start, accepted_to=last)
             self._queue.resume(rebuild=True)
-        if notices := self._header.notices:
-            self._keep(notices=())
-        return [*accepted, *(ACKNOWLEDGED + sentence for _, sentence in notices)]
+        return accepted

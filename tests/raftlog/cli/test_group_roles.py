@@ -90,6 +90,7 @@ snapshot            1      1      1      1      2      1      1      4      1   
 compare             1      1      1      1      2      1      1      4      1      1      early  3      1      2
 transfer            1      1      1      1      2      1      1      4      1      1      early  3      1      2
 accept              ok     ok     ok     ok     ok     ok     ok     ok     ok     ok     early  ok     ok     ok
+dismiss             ok     ok     ok     ok     ok     ok     ok     ok     ok     ok     early  ok     ok     ok
 kill                found  found  found  found  found  found  found  which  found  found  early  which  found  which
 placement explain   fixed  fixed  1      1      1      1      1      4      1      1      early  3      fixed  2
 placement locate    fixed  fixed  ok     home   home   ok     ok     ok     ok     ok     early  ok     ok     ok
@@ -159,6 +160,7 @@ ONLINE = {
     "compare": "--machine {name}",
     "transfer": "n1 --machine {name}",
     "accept": "--machine {name}",
+    "dismiss": "--machine {name}",
     "kill": "none --machine {name}",
     "placement explain": "{name}",
     "placement locate": "{key} --machine {name}",

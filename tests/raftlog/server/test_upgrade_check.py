@@ -521,7 +521,7 @@ async def test_a_renamed_attribute_is_found_without_the_old_class(shop: Edit, tm
 
 
 @pytest.mark.medium
-async def test_an_unchecked_replay_shows_until_it_is_accepted(shop: Edit, tmp_path: Path) -> None:
+async def test_an_unchecked_replay_shows_until_it_is_dismissed(shop: Edit, tmp_path: Path) -> None:
     data = tmp_path / "n1"
     await sell(data, shop(), **UNNAMED)
     shutil.rmtree(data / "code")
@@ -530,8 +530,8 @@ async def test_an_unchecked_replay_shows_until_it_is_accepted(shop: Edit, tmp_pa
         Operator() as operator,
     ):
         assert skipped_checks(server) == {"replay"}
-        [(_, accepted)] = await operator.accept_replay(str(server.address), "")
-        assert (accepted, skipped_checks(server)) == ("the check replay was skipped", set())
+        [(_, dismissed)] = await operator.dismiss_notices(str(server.address), "")
+        assert (dismissed, skipped_checks(server)) == ("the check replay was skipped", set())
 
 
 @pytest.mark.medium

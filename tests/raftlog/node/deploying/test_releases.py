@@ -299,6 +299,8 @@ async def test_a_switch_after_a_replay_with_the_new_code_records_the_results(wor
     await start(host, 2)
     await until(lambda: deployer_of(host).stage is Stage.FAILED, 30)
     replica = node_of(host).replica(0)
+    replica.dismiss_notices()
+    assert deployer_of(host).stage is Stage.FAILED
     RATE.set(2)  # the replay's task inherits the library from this task
     replica.accept_replay()
     assert await totals(world) == {1: 2}
@@ -393,7 +395,9 @@ async def test_a_replay_that_no_digest_covers_is_reported_until_an_operator_has_
         assert await totals(world) == {1: 1}
         assert ["check your data" in each for each in notices(world, Notice.STATE_UNVERIFIED)] == [True]
     assert not node_of(host).impairments
-    node_of(host).replica(0).accept_replay()
+    assert not node_of(host).replica(0).accept_replay()
+    assert notices(world, Notice.STATE_UNVERIFIED)
+    assert node_of(host).replica(0).dismiss_notices()
     assert not notices(world, Notice.STATE_UNVERIFIED)
 
 
@@ -920,7 +924,7 @@ async def test_dropped_values_are_shown_until_an_operator_has_seen_that(world):
         await deploy(host, 1)
     assert len(notices(world, Notice.VALUES_DROPPED)) == 2
     for host in world.hosts:
-        node_of(host).replica(0).accept_replay()
+        node_of(host).replica(0).dismiss_notices()
         await deploy(host, 1)
     assert not notices(world, Notice.VALUES_DROPPED)
 
