@@ -5,9 +5,9 @@ The cluster drives a split by itself, so a caller that stops waiting changes not
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from raftlog.admin import Forbidden, Operator, Refused, Unreachable, methods
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members, Unled
@@ -17,6 +17,7 @@ from raftlog.admin.values import DividedParent, SplitStatus
 from raftlog.core.ids import GroupId
 from raftlog.core.placement import tolerated_failures
 from raftlog.core.split import KEEP_PARENTS, PREPARING
+from raftlog.machine.split_risks import BREAKING_KINDS, subject_of
 from raftlog.util.event_loop import ungrouped
 from raftlog.util.units import format_size
 
@@ -30,6 +31,9 @@ _HANDOVER_SECONDS = 1.0
 """About how long the seal, the children's start and their elections take together."""
 _MAX_QUIET_GROWTH = 64 << 20
 """The bytes by which a parent's children may exceed the parent without a warning."""
+
+type Accepted = Collection[str] | Literal["all"]
+"""The methods and attributes, such as `Bank.give`, whose findings do not stop a split."""
 
 
 class Tolerance(NamedTuple):
@@ -53,9 +57,28 @@ class SplitPlan:
 
     @property
     def problem(self) -> str:
-        """Why the split must not begin, or ""."""
+        """Why the state cannot be divided, or ""."""
         return next(
             (f"{each.name} cannot be divided: {each.problem}" for each in self.parents if each.problem), ""
+        )
+
+    @property
+    def objections(self) -> list[str]:
+        """The findings of the dry run and the trial that stop the split, each beginning with a method or attribute."""
+        live = (str(finding) for finding in self.usage.findings if finding.kind in BREAKING_KINDS)
+        sampled = (text for parent in self.parents for text in parent.objections)
+        return list(dict.fromkeys((*self.failed, *live, *sampled)))
+
+    def why_not(self, accept_findings: Accepted = ()) -> str:
+        """Return why the split must not begin although the findings of these methods are accepted, or ""."""
+        if self.problem or accept_findings == "all":
+            return self.problem
+        if not (left := [text for text in self.objections if subject_of(text) not in accept_findings]):
+            return ""
+        subjects = list(dict.fromkeys(map(subject_of, left)))
+        return (
+            f"the split would break {', '.join(subjects)}, and cannot be undone. {left[0]}. Correct the class or its "
+            f"callers, or overrule the findings with {' '.join(f'--accept-finding {each}' for each in subjects)}"
         )
 
     @property
@@ -68,14 +91,14 @@ class SplitPlan:
     def failed(self) -> list[str]:
         """The commands that raised on the copies, and of which no call succeeded there or in a trial.
 
-        With any of these, the dry run has not passed. That does not forbid the split, because a correct command may
+        With any of these, the dry run has not passed. An operator can overrule that, because a correct command may
         fail when it is repeated.
         """
         return [text for method, text in self._faults.items() if method in self._unseen]
 
     @property
     def _faults(self) -> dict[str, str]:
-        return {text.partition(" ")[0]: text for parent in self.parents for text in parent.faults}
+        return {subject_of(text): text for parent in self.parents for text in parent.faults}
 
     @property
     def _unseen(self) -> set[str]:
@@ -127,14 +150,15 @@ async def split_machine(
     *,
     replicas: int = 0,
     keep_parents: float = KEEP_PARENTS_SECONDS,
+    accept_findings: Accepted = (),
     timeout: float = 30.0,
     patience: float = PATIENCE,
     on_status: Callable[[SplitStatus], None] = lambda status: None,
 ) -> SplitStatus:
     """Split a state machine into `shards` after a dry run, and wait until the split has finished.
 
-    The call is idempotent: a repeated call waits for the same split. Findings and warnings are logged, and do not
-    stop the split: to decide on them, call `plan_split` and then `run_split`.
+    The call is idempotent: a repeated call waits for the same split. The split does not begin if the dry run or a
+    trial has found a call that would fail or go wrong. Other warnings are logged.
 
     Each child begins with all of its parent's sessions and idempotency keys, until they expire. The plan warns if
     that makes a parent grow by more than 64 MiB. A retry of a command whose keys no longer fit one shard gets the
@@ -150,12 +174,13 @@ async def split_machine(
         replicas: the number of nodes for each shard, if the state machine is not placed yet. By default, the
             shards tolerate as many failures as the cluster: 5 replicas with five voters, and at least 3.
         keep_parents: the seconds for which subscribers can still read the events from before the split.
+        accept_findings: the methods and attributes whose findings are intended, such as `["Bank.give"]`, or "all".
         timeout: the seconds for which each request is retried.
         patience: the seconds to wait while the split has a problem, or the cluster has no leader.
         on_status: called with the progress at each poll.
 
     Raises:
-        ChangeNotDone: the state machine cannot be split, or the split was cancelled.
+        ChangeNotDone: the state machine cannot be split, a finding is not accepted, or the split was cancelled.
         ChangeUnknown: a timeout expired. A split that has begun continues.
         Unreachable, Unled, Forbidden: `Members.view` found no leader, or the caller lacks the admin role.
 
@@ -168,7 +193,14 @@ async def split_machine(
     )
     for warning in (*plan.usage.findings, *plan.warnings):
         logging.getLogger("raftlog").warning("the split of %s: %s", plan.split.name, warning)
-    return await run_split(members, plan, timeout=timeout, patience=patience, on_status=on_status)
+    return await run_split(
+        members,
+        plan,
+        accept_findings=accept_findings,
+        timeout=timeout,
+        patience=patience,
+        on_status=on_status,
+    )
 
 
 async def begin_trial(members: Members, name: str, shards: int, *, timeout: float = 30.0) -> ClusterUsage:
@@ -177,7 +209,8 @@ async def begin_trial(members: Members, name: str, shards: int, *, timeout: floa
     `plan_split` returns the findings, and `end_trial` ends the trial. The call is idempotent, and raises like
     `split_machine`. Nodes that do not respond are in the result's `failures`.
 
-    Each finding has one of these kinds, which say what would happen after the split:
+    Each finding has one of these kinds, which say what would happen after the split. All except `no_key`,
+    `varies`, `feature` and `unchecked` stop the split:
 
     - `rejected`: the call fails, for example because its keys are in several shards.
     - `no_key`: the call needs a key or a choice of shards.
@@ -261,13 +294,14 @@ async def run_split(
     members: Members,
     plan: SplitPlan,
     *,
+    accept_findings: Accepted = (),
     timeout: float = 30.0,
     patience: float = PATIENCE,
     on_status: Callable[[SplitStatus], None] = lambda status: None,
 ) -> SplitStatus:
     """Begin a planned split unless it has begun, and wait until it has finished. See `split_machine`."""
-    if plan.problem:
-        raise ChangeNotDone(f"{plan.problem}; nothing was changed")
+    if reason := plan.why_not(accept_findings):
+        raise ChangeNotDone(f"{reason}; nothing was changed")
     split = await _send(members, plan.request, timeout) if plan.split.state == "planned" else plan.split
     now, asked = asyncio.get_running_loop().time, members
     healthy_at, problem = now(), ""

@@ -134,7 +134,8 @@ class DividedParent(msgspec.Struct, frozen=True, kw_only=True):
     unseen: tuple[str, ...] = ()
     sampled: tuple[str, ...] = ()
     faults: tuple[str, ...] = ()
-    """`DivisionReport` explains these three lists."""
+    objections: tuple[str, ...] = ()
+    """`DivisionReport` explains these four lists."""
 
 
 class TrialRecord(msgspec.Struct, kw_only=True):

@@ -69,7 +69,7 @@ async def multiply_shards(
         nodes: the voters of the new cluster; by default as many as in the backup. The shards of a state machine
             that was not placed get the replicas that tolerate as many failures.
         on_warning: receives the warnings of each parent's dry run, and what that could not check.
-        is_confirmed: only warn of what generated commands show, because real callers may never send them.
+        is_confirmed: only warn of the dry run's objections, because real callers may never send its generated calls.
 
     Raises:
         BackupRefused: a state machine cannot be split.
@@ -82,9 +82,10 @@ async def multiply_shards(
     def review(name: str, report: DivisionReport) -> None:
         if report.problem:
             raise NotDivisible(f"{report.problem}. {_REAL_CALLS}")
-        if report.suspicions and not is_confirmed:
+        if (findings := (*report.suspicions, *report.objections)) and not is_confirmed:
             raise NotDivisible(
-                f"{report.suspicions[0]}. The calls were generated: if yours differ, add --yes. {_REAL_CALLS}"
+                f"{'; '.join(findings)}. The calls were generated: if yours differ, or this is intended, add --yes. "
+                f"{_REAL_CALLS}"
             )
         # A correct command may fail for all generated arguments, so that stops nothing.
         unchecked = (f"not checked: {text}" for text in report.failed)

@@ -6,8 +6,8 @@ Three kinds of evidence show a wrong division:
 - A shard still has the data of other shards' keys.
 - A recent command, repeated in its shard, stores a `ByKey` entry that belongs to another shard.
 
-Whatever else recent or generated calls show in `ShadowShards` is a warning, because it may be intended. A call that
-raises is no evidence either way, and is reported as such.
+Whatever else recent or generated calls show in `ShadowShards` is an objection, which an operator can overrule
+because it may be intended. A call that raises is no evidence either way, and is reported as such.
 """
 
 from collections import Counter
@@ -53,6 +53,7 @@ from raftlog.machine.sharding import (
 )
 from raftlog.machine.split_risks import (
     BOUND_SESSIONS,
+    BREAKING_KINDS,
     EVENT_ORDER,
     Risk,
     is_ready_made,
@@ -108,6 +109,8 @@ class DivisionReport(msgspec.Struct, frozen=True):
     """The `faults` of the methods of which no call has succeeded. With any of these, the dry run has not passed."""
     suspicions: tuple[str, ...] = ()
     """The misplaced entries that generated commands have stored. Real callers may never send such commands."""
+    objections: tuple[str, ...] = ()
+    """The `warnings` that say that a call would fail or go wrong, each worded to begin with a method or attribute."""
 
 
 def dry_run_division(
@@ -219,6 +222,8 @@ class _DryRun:
         self._varying = varying_names(self._class)
         self.risks: dict[tuple[str, str], Risk] = {}
         """The first risk of each subject and kind that repeated or generated calls have shown."""
+        self._other_risks: dict[tuple[str, str], Risk] = {}
+        """The risks among `_warnings`."""
         self._used: dict[Call, None] = {}
         self._stand_ins: list[tuple[int, bytes]] = []
         """Generated commands with their shards, which only serve to find misplaced entries."""
@@ -283,7 +288,15 @@ class _DryRun:
             faults=tuple(faults.values()),
             failed=tuple(text for method, text in faults.items() if method not in self._coverage.seen),
             suspicions=tuple(self._suspicions.values()),
+            objections=tuple(
+                str(risk) for risk in (self._other_risks | self.risks).values() if risk.kind in BREAKING_KINDS
+            ),
         )
+
+    def _add_risk(self, risk: Risk, warning: str) -> None:
+        """Record a risk that `ShadowShards` does not find, with its wording as a warning."""
+        self._other_risks[risk.subject, risk.kind] = risk
+        self._warnings[f"timer {risk.subject}" if risk.kind == "timer" else risk.subject] = warning
 
     # -- before the division
 
@@ -294,7 +307,7 @@ class _DryRun:
             with suppress(NotShardable):
                 self._used[call := call_in(self._class, body)] = None
                 if risk := routing_risk(self._class, call, body, self._shards):
-                    self._warnings[call.where] = f"a recent call of {risk}"
+                    self._add_risk(risk, f"a recent call of {risk}")
                 elif (shard := shard_of(call, body, self._shards)) is not None and shard in self._children:
                     routed.append((shard, body))
         return routed
@@ -331,9 +344,10 @@ class _DryRun:
                     counts[call] += shard_of(call, timer.call, self._shards) is None
         for call, count in counts.items():
             if count and not is_ready_made(self._class, call):
-                self._warnings[f"timer {call.where}"] = (
-                    f"timers for {call.where} ({count:,} pending) have no shard key, so each will run in every new "
-                    "shard: add shard_by to the method if it must run once"
+                text = "will run in every new shard: add shard_by to the method if it must run once"
+                self._add_risk(
+                    Risk(call.where, "timer", f"has pending timers without a shard key, which {text}"),
+                    f"timers for {call.where} ({count:,} pending) have no shard key, so each {text}",
                 )
 
     def _probe_parent(
@@ -514,7 +528,8 @@ class _DryRun:
             if ask(blank, probe.body) != initial:
                 yield f"{text}: keep_keys must remove the keys that it does not own, and call an inherited keep_keys"
             elif not attributes_marked(self._class, Copied):
-                self._warnings[probe.call.where] = f"{text}: remove the data in keep_keys, or mark it Copied"
+                text += ": remove the data in keep_keys, or mark it Copied"
+                self._add_risk(Risk(probe.call.where, "copied", f"shows that {text}"), text)
 
     def _repeat(self, applier: Applier, commands: Sequence[bytes]) -> None:
         applier.intercept_calls(lambda method, *arguments: method(*arguments))

@@ -17,6 +17,11 @@ from raftlog.machine.typed_machine import Machine, machine_methods
 
 MAX_CLIENTS: Final = 5
 """The max number of clients that a finding names."""
+BREAKING_KINDS: Final = frozenset(("rejected", "other_shard", "all_entries", "timer", "copied", "result"))
+"""The kinds of risks with which a call would fail or go wrong, and which therefore stop a split.
+
+`no_key` is not among them: a correct caller of `call_all_shards` shows it too, and any other caller gets an error.
+"""
 
 
 class Risk(NamedTuple):
@@ -100,6 +105,11 @@ def merge_findings(findings: Iterable[Finding]) -> list[Finding]:
         total = merged.setdefault(key, msgspec.structs.replace(finding, count=0))
         total.add(count, finding.clients, finding.last_at)
     return list(merged.values())
+
+
+def subject_of(objection: str) -> str:
+    """Return the method or attribute with which an objection to a split begins, such as `Bank.give`."""
+    return objection.partition(" ")[0]
 
 
 def routing_risk(machine: type[StateMachine], call: Call, body: bytes, shards: int) -> Risk | None:

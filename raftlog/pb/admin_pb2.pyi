@@ -873,6 +873,7 @@ class DivideParentReply(_message.Message):
     UNSEEN_FIELD_NUMBER: _builtins.int
     SAMPLED_FIELD_NUMBER: _builtins.int
     FAULTS_FIELD_NUMBER: _builtins.int
+    OBJECTIONS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     seconds: _builtins.float
     problem: _builtins.str
@@ -901,6 +902,10 @@ class DivideParentReply(_message.Message):
     def faults(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """a sentence for each command that raised on the copy, beginning with its name"""
 
+    @_builtins.property
+    def objections(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the warnings that stop the split, each beginning with a method or attribute"""
+
     def __init__(
         self,
         *,
@@ -914,10 +919,11 @@ class DivideParentReply(_message.Message):
         unseen: _abc.Iterable[_builtins.str] | None = ...,
         sampled: _abc.Iterable[_builtins.str] | None = ...,
         faults: _abc.Iterable[_builtins.str] | None = ...,
+        objections: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["faults", b"faults", "name", b"name", "problem", b"problem", "sampled", b"sampled", "seconds", b"seconds", "shards", b"shards", "size", b"size", "sizes", b"sizes", "unseen", b"unseen", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["faults", b"faults", "name", b"name", "objections", b"objections", "problem", b"problem", "sampled", b"sampled", "seconds", b"seconds", "shards", b"shards", "size", b"size", "sizes", b"sizes", "unseen", b"unseen", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -235,7 +235,10 @@ class ProcessCluster(RaftlogCluster[Host]):
                     return False
                 is_placed = any(row.name == name and row.replicas for row in await list_machines(members))
                 default = 0 if is_placed else min(DEFAULT_REPLICAS, len(self.members))
-                await split_machine(members, name, shards, replicas=replicas or default)
+                # A test wants to see what its calls do afterwards.
+                await split_machine(
+                    members, name, shards, replicas=replicas or default, accept_findings="all"
+                )
             except Unled, Unreachable:
                 return False
             except ChangeUnknown as problem:

@@ -197,8 +197,13 @@ def command(
         if (first := next(iter(classes))) in shards and (fresh or not (directory / FILE).exists()):
             if reason := why_not_divisible(classes[first]):
                 raise click.UsageError(f"the first state machine gets its shards by a split, and {reason}")
+            # Like `machine add --shards`, this changes no call that has worked before.
             split_first = partial(
-                split_machine, name=first, shards=shards[first], replicas=replicas.get(first, 0)
+                split_machine,
+                name=first,
+                shards=shards[first],
+                replicas=replicas.get(first, 0),
+                accept_findings="all",
             )
     cluster = LocalCluster(
         directory,

@@ -32,7 +32,7 @@ from raftlog.cli.terminal import print_note, progress, spinner
 from raftlog.core.group_list import MAX_SHARDS
 from raftlog.core.topology import shard_name
 from raftlog.machine.naming import MachineFlag
-from raftlog.machine.split_risks import CLIENTS_NEED_KEYS
+from raftlog.machine.split_risks import CLIENTS_NEED_KEYS, subject_of
 from raftlog.util.text import printable
 from raftlog.util.units import format_duration, format_size
 
@@ -210,7 +210,14 @@ def add(invocation: Invocation, machine: str, shards: int | None, replicas: int 
     is_flag=True,
     help="End the trial, and cancel the running split unless new shards already serve.",
 )
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option(
+    "--accept-finding",
+    "accept_findings",
+    metavar="NAME",
+    multiple=True,
+    help="Split in spite of the findings of this method or attribute, such as Bank.give; may be repeated.",
+)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation. Findings still stop the split.")
 @click.pass_obj
 def split(
     invocation: Invocation,
@@ -223,6 +230,7 @@ def split(
     trial: bool,
     dry_run: bool,
     cancel: bool,
+    accept_findings: tuple[str, ...],
     yes: bool,
 ) -> None:
     """Shard a state machine, or multiply its shards, while it serves. Shards cannot be merged again.
@@ -236,8 +244,9 @@ def split(
 
     Without a trial, the dry run checks each method's last commands in the log, its last calls on each node, and
     generated calls of unused methods. It does not pass if a command raises an undeclared exception on the copies
-    and none of its calls succeeds. The split itself only warns of that, because a correct command may fail when it
-    is repeated.
+    and none of its calls succeeds. That stops the split, as does each finding of a call that would fail or go wrong.
+    --json lists them as `objections`. If one is intended, or a correct command only fails when it is repeated, name
+    its method with --accept-finding.
 
     A parent serves again, and is tried again, if no majority has divided it after 20 election timeouts, plus a
     second per megabyte and per 2,000 rows of tables. A node that returns or joins with another `shard_by` does not
@@ -287,31 +296,34 @@ def split(
         "pause_seconds": plan.pause_seconds,
         "tolerated_failures": None if plan.tolerance is None else plan.tolerance._asdict(),
         "pinned": list(plan.pinned),
+        "objections": plan.objections,
         "warnings": plan.warnings,
         "unchecked": plan.unchecked,
         "failed_commands": plan.failed,
         "notes": [CLIENTS_NEED_KEYS],
         "trial": _trial_as_json(plan.usage),
     }
-    if plan.problem:
+    reason = plan.why_not(accept_findings)
+    if plan.problem or (reason and not dry_run):
         return invocation.report(
-            value, *_describe_risks(plan), failed=CommandFailed(f"{plan.problem}; nothing was changed")
+            value, *_describe_risks(plan), failed=CommandFailed(f"{reason}; nothing was changed")
         )
-    if dry_run and plan.failed:
+    if dry_run and (faults := [text for text in plan.failed if subject_of(text) not in accept_findings]):
         failed = CommandFailed(
-            f"the dry run has not passed: {plan.failed[0]}. Check live calls with --trial, or split anyway if the "
-            "command only fails when it is repeated; nothing was changed"
+            f"the dry run has not passed: {faults[0]}. Check live calls with --trial, or add --accept-finding "
+            f"{subject_of(faults[0])} if the command only fails when it is repeated; nothing was changed"
         )
         return invocation.report(value, *_describe_plan(plan), failed=failed)
     if dry_run:
-        return invocation.report(value, *_describe_plan(plan), "dry run: nothing was changed")
+        verdict = [reason] if reason else []
+        return invocation.report(value, *_describe_plan(plan), *verdict, "dry run: nothing was changed")
     if not invocation.json and plan.split.state != "finished":
         show(*_describe_plan(plan))
     if plan.split.state == "planned" and not yes:
         if invocation.json or not sys.stdin.isatty():
             raise click.UsageError("shards cannot be merged again: confirm the split with --yes")
         click.confirm(f"Split {plan.split.name}? Shards cannot be merged again.", abort=True, err=True)
-    finished = _follow_split(invocation, known, plan, patience)
+    finished = _follow_split(invocation, known, plan, accept_findings, patience)
     return invocation.report(value | to_builtins(finished), f"{finished.name} has {finished.shards} shards")
 
 
@@ -423,7 +435,11 @@ def _describe_plan(plan: SplitPlan) -> Iterator[object]:
 
 
 def _follow_split(
-    invocation: Invocation, addresses: list[str], plan: SplitPlan, patience: float
+    invocation: Invocation,
+    addresses: list[str],
+    plan: SplitPlan,
+    accept_findings: tuple[str, ...],
+    patience: float,
 ) -> SplitStatus:
     with progress(MofNCompleteColumn(), TimeElapsedColumn()) as bar:
         task, last = bar.add_task("splitting", total=plan.split.parents), ""
@@ -441,6 +457,7 @@ def _follow_split(
                 lambda operator, _: run_split(
                     Members(operator, addresses),
                     plan,
+                    accept_findings=accept_findings,
                     timeout=invocation.timeout,
                     patience=patience,
                     on_status=show_status,

@@ -105,7 +105,9 @@ def _parse_shards(context: click.Context, parameter: click.Parameter, texts: Seq
     "get 3 replicas, or 5 or 7 with that many nodes: those of --nodes or --share, or else the backup's voters.",
 )
 @click.option(
-    "--yes", is_flag=True, help="With --shards: split even if generated commands store keys of other shards."
+    "--yes",
+    is_flag=True,
+    help="With --shards: split in spite of the findings that a run without this flag lists.",
 )
 @click.option(
     "--at", type=MOMENT, help='For an archive: a time, "before sql:1234.0", "after ..." or "latest".'

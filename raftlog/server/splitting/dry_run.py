@@ -65,6 +65,7 @@ async def dry_run_parent(parent: Replica, split: Split, samples: Sequence[bytes]
             unseen=report.unseen,
             sampled=report.sampled,
             faults=report.faults,
+            objections=report.objections,
         )
 
     def restore(pieces: Pieces, workspace: Workspace) -> Applier:

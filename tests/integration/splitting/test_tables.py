@@ -179,7 +179,7 @@ async def test_an_atomic_class_without_tables_is_divided_in_forks(world):
         await client.call(Bank.deposit, THERE, 5)
         with patch.object(state_copier, "SMALL_STATE", 0):
             assert not (await begin_trial(members, "bank", 6)).findings
-            await split_machine(members, "bank", 6)
+            await split_machine(members, "bank", 6, accept_findings="all")
         assert await client.call(Bank.balance, THERE) == 5
     assert forker.begin.call_count == 6
 

@@ -1,6 +1,7 @@
 """Trials and dry runs name what a split would break, and a mistake after a split is reported."""
 
 import asyncio
+import json
 import weakref
 from contextlib import suppress
 from typing import Annotated, ClassVar
@@ -125,7 +126,7 @@ async def test_a_dry_run_finds_a_rare_command_and_generates_the_unused(world):
 async def test_a_split_ends_its_trial_and_the_shards_can_be_tried_again(world):
     members = await operator_of(world)
     await begin_trial(members, "bank", 2)
-    await split_machine(members, "bank", 2)
+    await split_machine(members, "bank", 2, accept_findings="all")
     await asyncio.sleep(5)
     assert await warnings_of(members) == ""
     await begin_trial(members, "bank", 4)
@@ -138,7 +139,7 @@ async def test_a_split_ends_its_trial_and_the_shards_can_be_tried_again(world):
 @cluster_test(machine=Bank, nodes=1, level=CHECKS_SHARD_KEYS - 1)
 async def test_a_misplaced_key_is_reported_until_it_is_removed(world):
     members, host = await operator_of(world), leader_of(world)
-    await split_machine(members, "bank", 2)
+    await split_machine(members, "bank", 2, accept_findings="all")
     own = [f"{{{HERE}}}{number}" for number in range(3000)]
     async with client_of(world, "c") as client:
         await client.call(Bank.ban, HERE, own)
@@ -177,7 +178,7 @@ async def test_one_node_at_a_time_is_leading_through_two_splits(world):
 
     tasks = [asyncio.create_task(lead(host)) for host in world.hosts]
     for shards in 2, 4:
-        split = await split_machine(members, "bank", shards)
+        split = await split_machine(members, "bank", shards, accept_findings="all")
         await asyncio.sleep(10)
         assert [host.node.led_term(split.first_child) for host in inside] == [terms[-1]]
     assert terms == sorted(set(terms))
@@ -230,7 +231,11 @@ async def test_the_keys_and_timers_of_a_subclass_of_kv_are_checked(world):
             ("Indexed.disarm", "timer"): 1,
             ("Indexed.arm", "timer"): 1,
         }
-        await split_machine(members, "indexed", 2)
+        names = [f"Indexed.{name}" for name in ("put_both", "disarm", "arm")]
+        for left in names:  # an approval covers only the method that it names
+            with pytest.raises(ChangeNotDone, match=f"would break {left},.*--accept-finding {left};"):
+                await split_machine(members, "indexed", 2, accept_findings={*names} - {left})
+        await split_machine(members, "indexed", 2, accept_findings=names)
         await client.call(Indexed.put_both, HERE, THERE)
         await asyncio.sleep(1)
         assert f"_items of shard 0 has the key {THERE!r}" in await warnings_of(members)
@@ -284,3 +289,16 @@ async def test_a_dry_run_with_failed_commands_exits_with_an_error(tmp_path):
                 True,
                 True,
             )
+
+
+@pytest.mark.real
+async def test_yes_does_not_overrule_the_dry_run(tmp_path):
+    async with member_of_all(tmp_path, Bank, {}) as server:
+        await until(lambda: server.node.status(0).membership.versions.level == LEVEL)
+        words = "machine", "split", "bank", "--shards=2", "--yes", "--json", "--node", server.advertised
+        result = await asyncio.to_thread(raftlog, *words)
+        subjects = {text.split()[0] for text in json.loads(result.out)["objections"]}
+        assert (result.code, server.node.machines.directory.topology.is_parent(0)) == (1, False)
+        assert subjects >= {"Bank.is_owed", "Bank.give"}
+        result = await asyncio.to_thread(raftlog, *words, *(f"--accept-finding={name}" for name in subjects))
+        assert (result.code, json.loads(result.out)["state"]) == (0, "finished")
