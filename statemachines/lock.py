@@ -18,7 +18,7 @@ from typing import Annotated
 import msgspec
 
 from raftlog import Context, EmittedTooMuch, Event, Machine, MachineError, Undo, command, query
-from statemachines.conversions import IN_MILLISECONDS, as_milliseconds, converting
+from statemachines.conversions import IN_MILLISECONDS, converting
 
 MAX_TTL = 24 * 3600 * 1000
 """The max duration of a lease, in milliseconds."""
@@ -147,13 +147,13 @@ class NeverGiven(MachineError):
 
 
 def _acquire_arguments(
-    name: str, holder: str, ttl: timedelta | int, wait: bool = False, bound: bool = False
+    name: str, holder: str, ttl: timedelta | str, wait: bool = False, bound: bool = False
 ) -> tuple[object, ...]:
-    return name, holder, as_milliseconds(ttl), wait, bound
+    return name, holder, ttl, wait, bound
 
 
-def _renew_arguments(name: str, token: int, ttl: timedelta | int) -> tuple[object, ...]:
-    return name, token, as_milliseconds(ttl)
+def _renew_arguments(name: str, token: int, ttl: timedelta | str) -> tuple[object, ...]:
+    return name, token, ttl
 
 
 class Locks(Machine, emits=[Offered, HolderChanged]):
@@ -226,7 +226,7 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
     def acquire(
         self, context: Context, name: str, holder: str, ttl: Ttl, wait: bool = False, bound: bool = False
     ) -> Lease | None:
-        """Acquire a lock for `ttl`, a `timedelta`. A bare number counts milliseconds.
+        """Acquire a lock for `ttl`, a `timedelta` or a text such as "30s".
 
         If the lock is held and `wait` is set, join its queue and return None.
 
@@ -569,7 +569,7 @@ def _set_timer(context: Context, name: str, lease: Lease | None) -> None:
         context.cancel_timer(f"Locks {name}", keep_on_error=True)
     else:
         context.call_after(
-            lease.ends - context.monotonic,
+            timedelta(microseconds=lease.ends - context.monotonic),
             Locks.end_expired_lease,
             name,
             name=f"Locks {name}",

@@ -4,12 +4,12 @@ import heapq
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import timedelta
 from itertools import chain
-from typing import Annotated, Any, ClassVar
+from typing import Annotated, Any, ClassVar, Literal
 
 import msgspec
 
 from raftlog import Context, Machine, MachineError, Undo, command, query
-from statemachines.conversions import IN_MILLISECONDS, as_milliseconds, converting
+from statemachines.conversions import IN_MILLISECONDS, converting
 
 MAX_TTL = 24 * 3600 * 1000
 """The max duration of a claim, in milliseconds."""
@@ -56,20 +56,20 @@ class NotClaimed(MachineError):
     claim: int
 
 
-def _enqueue_later_arguments(value: bytes, delay: timedelta | int) -> tuple[object, ...]:
-    return value, as_milliseconds(delay)
+def _enqueue_later_arguments(value: bytes, delay: timedelta | str | Literal[0]) -> tuple[object, ...]:
+    return value, delay
 
 
-def _claim_arguments(ttl: timedelta | int) -> tuple[object, ...]:
-    return (as_milliseconds(ttl),)
+def _claim_arguments(ttl: timedelta | str) -> tuple[object, ...]:
+    return (ttl,)
 
 
-def _put_back_later_arguments(claim: int, delay: timedelta | int) -> tuple[object, ...]:
-    return claim, as_milliseconds(delay)
+def _put_back_later_arguments(claim: int, delay: timedelta | str | Literal[0]) -> tuple[object, ...]:
+    return claim, delay
 
 
-def _extend_arguments(claim: int, ttl: timedelta | int) -> tuple[object, ...]:
-    return claim, as_milliseconds(ttl)
+def _extend_arguments(claim: int, ttl: timedelta | str) -> tuple[object, ...]:
+    return claim, ttl
 
 
 class Queue(Machine):
@@ -82,9 +82,8 @@ class Queue(Machine):
     returns to its original position, so delivery is at least once. Claims are measured in `Context.monotonic`, so
     time without a leader does not count.
 
-    A `ttl` or `delay` is a `timedelta` in Python, and text such as "60s" elsewhere; a bare number counts milliseconds.
-    A claim lasts at most a day, and a delay at most a year. With 1,000,000 items, `enqueue` raises `Full`. For several
-    queues, run several state machines.
+    A `ttl` or `delay` is a `timedelta` or a text such as "60s". A claim lasts at most a day, and a delay at most a
+    year. With 1,000,000 items, `enqueue` raises `Full`. For several queues, run several state machines.
 
     A delayed item is stored as a claim whose id is the negated item number. When the delay ends, the item takes its
     position by number, ahead of items that were added later.
@@ -302,7 +301,7 @@ class Queue(Machine):
         if not delay:
             heapq.heappush(self._ready, number)
             return
-        context.call_after(delay * 1000, Queue.return_due_items, keep_on_error=True)
+        context.call_after(timedelta(milliseconds=delay), Queue.return_due_items, keep_on_error=True)
         self._claims[-number] = number
         self._delayed_items += 1
         self._set_end(-number, number, context.monotonic + delay * 1000)
@@ -310,7 +309,9 @@ class Queue(Machine):
     def _end_claim_after(self, context: Context, claim: int, number: int, ttl: int) -> int:
         """Make a claim expire after `ttl` milliseconds, and return that moment as log time."""
         if context.has_timers:
-            context.call_after(ttl * 1000, Queue.return_due_items, name=f"Queue {claim}", keep_on_error=True)
+            context.call_after(
+                timedelta(milliseconds=ttl), Queue.return_due_items, name=f"Queue {claim}", keep_on_error=True
+            )
         self._set_end(claim, number, context.monotonic + ttl * 1000)
         return context.log_time + ttl * 1000
 

@@ -10,7 +10,7 @@ from jepsen_like.user.client import SimulatedClient
 from jepsen_like.workloads import kv_transactions
 from statemachines.kv import HistoryLimits, KeyValue, Listing, NotKept
 
-LIMITS = HistoryLimits(versions=300, age=5000)
+LIMITS = HistoryLimits(versions=300, age="5s")
 
 
 async def act(client: SimulatedClient, random: Random) -> None:
@@ -22,7 +22,7 @@ async def act(client: SimulatedClient, random: Random) -> None:
         case 0 | 1:
             await kv_transactions.act(client, random)
         case 2:
-            await client.call(KeyValue.put_with_ttl, f"t/{random.randrange(3)}", random.randbytes(2), 200)
+            await client.call(KeyValue.put_with_ttl, f"t/{random.randrange(3)}", random.randbytes(2), "200ms")
         case 3 if listings:
             await _compare(client, random.choice(listings[-20:]))
         case _:

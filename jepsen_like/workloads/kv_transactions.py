@@ -84,7 +84,7 @@ async def audit(client: SimulatedClient) -> None:
 
 
 async def _write_group(client: SimulatedClient, random: Random, group: str) -> None:
-    lease = await client.call(KeyValue.grant_lease, 300) if random.random() < 0.5 else None
+    lease = await client.call(KeyValue.grant_lease, "300ms") if random.random() < 0.5 else None
     session, value = lease is None and random.random() < 0.3, f"{client.name} {client.time}".encode()
     with suppress(SessionLost):
         puts = [Put(f"{group}{number}", value, lease=lease, session=session) for number in range(GROUP_SIZE)]

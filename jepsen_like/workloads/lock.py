@@ -9,8 +9,8 @@ from jepsen_like.workloads.workload import CheckerVerdict, MachineWorkload, Requ
 from raftlog import Client
 from statemachines.lock import Held, Locks, NotHeld, StaleToken
 
-TTL = 1_000
-"""The lease duration in milliseconds, short enough that the leases of paused clients expire."""
+TTL = "1s"
+"""The lease duration, short enough that the leases of paused clients expire."""
 
 
 class FencedLocks(MachineWorkload):

@@ -122,7 +122,7 @@ class LocalCluster:
             nodes: the number of nodes; an existing cluster is resized to it. None: the existing number, or three.
             machine: one or more state machines as `module:Class`, like `raftlog serve --machine`. None: the state
                 machine that last ran in the directory, or the key-value store.
-            flags: more flags for every `raftlog serve`, such as `("--election-timeout", "300")`, or in tests
+            flags: more flags for every `raftlog serve`, such as `("--election-timeout", "300ms")`, or in tests
                 `("--disk-factory", "module:callable")`, which opens the data directory in place of `LocalDisk`.
             front_end_port: the first node's port for the state machine's front end; each later node uses the next
                 port. 0: any free ports, which restarted nodes keep. None: there is no front end.

@@ -52,7 +52,7 @@ def _would_be_converted(call: Call, body: bytes) -> bool:
 
     values = msgspec.structs.astuple(call.decode_any_name(body))
     try:
-        return call.encode(*values) != call.encode_validated(*map_deep(values, rebuilt))
+        return call.encode_decoded(*values) != call.encode_validated(*map_deep(values, rebuilt))
     except USER_ERRORS:
         return True
 

@@ -91,7 +91,10 @@ class Seconds(click.FloatRange):
 
 
 class WholeDuration(click.IntRange):
-    """A duration within a range, converted to a whole number of `unit`, which is also the unit of a bare number."""
+    """A duration within a range, converted to a whole number of `unit`.
+
+    A bare number counts that unit too, except that milliseconds must be written.
+    """
 
     name = "duration"
 
@@ -100,6 +103,10 @@ class WholeDuration(click.IntRange):
         self._unit = unit
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        if self._unit == "milliseconds" and _lacks_unit(str(value)):
+            self.fail(
+                f"{value} has no unit: write {value}ms for milliseconds, or {value}s for seconds", param, ctx
+            )
         try:
             count = parse_duration(str(value), unit=self._unit) / parse_duration("1", unit=self._unit)
         except ValueError as error:

@@ -83,7 +83,7 @@ def call(query: str, arguments: str) -> None:
     if not is_query(method):
         raise CommandFailed(f"{method.call.where} is a command, but archived state is read-only")
     values = decode_arguments(method, arguments.encode(errors="surrogateescape"))
-    click.echo(printable(result_json(method, past.read(method.call.encode(*values)))))
+    click.echo(printable(result_json(method, past.read(method.call.encode_decoded(*values)))))
 
 
 @click.command(context_settings={"ignore_unknown_options": True})

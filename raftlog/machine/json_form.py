@@ -38,6 +38,7 @@ from raftlog.machine.errors import MachineError, sent_fields, union_of
 from raftlog.machine.serialization import map_deep
 from raftlog.machine.values import models
 from raftlog.machine.values.codec import ARGUMENTS, RESULTS, TYPE_KEY, UnionCodec, build_dataclass, codec_of
+from raftlog.machine.values.durations import read_milliseconds, write_milliseconds
 from raftlog.machine.values.nodes import (
     OBJECT_TYPES,
     JsonType,
@@ -423,24 +424,27 @@ class _Integer(_Scalar):
 
 
 class _Milliseconds(_Integer):
-    """A duration that is sent as an integer, and may be written with a unit."""
+    """A duration that the method gets as an integer, and that JSON writes with a unit."""
 
     def __init__(self, node: shapes.IntType) -> None:
         super().__init__(node)
-        self.name, self.expected = "duration", 'a duration such as "60s"'
+        self.name, self.expected = "duration", 'a duration with a unit, such as "10min"'
+
+    def claims(self, data: Any) -> bool:
+        return type(data) in self.kinds
 
     def _read(self, data: int | Decimal | str) -> Any:
-        if isinstance(data, str) and not self.claims(data):
-            try:
-                data = -(-round(parse_duration(data, unit=None) * 1_000_000) // 1000)
-            except (ValueError, OverflowError) as error:
-                raise BadJson(str(error)) from None
-        return super()._read(data)
+        milliseconds = read_milliseconds(data)
+        try:
+            return super()._read(milliseconds)
+        except BadJson as error:
+            raise BadJson(f"{_describe(data)} is out of range: in milliseconds, {error.reason}") from None
+
+    def write(self, value: int) -> str:
+        return write_milliseconds(value)
 
     def schema(self, components: Components, *, is_input: bool) -> Schema:
-        number = super().schema(components, is_input=is_input)
-        about = 'A duration such as "60s". A number counts milliseconds.'
-        return {"description": about, "anyOf": [{"type": "string"}, number]} if is_input else number
+        return {"type": "string", "description": self.expected}
 
 
 class _Float(_Scalar):

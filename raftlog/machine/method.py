@@ -25,8 +25,9 @@ from typing import (
 )
 
 import msgspec
-from msgspec.inspect import StructType
+from msgspec.inspect import Metadata, StructType
 
+from raftlog.core.versions import REQUIRES_UNITS
 from raftlog.machine.call_layout import Layout, layout_of
 from raftlog.machine.errors import MachineError, error_decoder, union_of
 from raftlog.machine.invalid_defaults import ForbiddenDefaults, lenient_decoder
@@ -52,8 +53,9 @@ from raftlog.machine.tracking.value_tree import form_of
 from raftlog.machine.values.caches import with_limited_cache
 from raftlog.machine.values.codec import ARGUMENTS, RESULTS, decoder, own_decoder, own_encoder
 from raftlog.machine.values.converter_warning import Place
+from raftlog.machine.values.durations import DurationArguments, has_durations, is_duration, to_milliseconds
 from raftlog.machine.values.models import default_of, is_field_info
-from raftlog.machine.values.nodes import OBJECT_TYPES, CallerDefault
+from raftlog.machine.values.nodes import OBJECT_TYPES, CallerDefault, children
 from raftlog.machine.values.object_fields import ObjectChecker
 from raftlog.machine.values.type_tree import is_native, type_tree
 from raftlog.machine.values.validation import ArgumentRules, has_rules
@@ -100,6 +102,8 @@ class Method(Generic[Direct, Wire, R_co]):  # noqa: UP046 - its variance cannot 
         """What a direct call runs in place of `function`, if the method's class has a `Store`, or it has `convert`."""
         self.convert: Callable[..., tuple[object, ...]] | None = None
         """Turns a Python caller's arguments into those to encode (`statemachines.conversions`)."""
+        self.with_units: Callable[..., R_co] | None = None
+        """What a direct call runs before `direct`, if the method has durations that callers write with a unit."""
         self.name: str = function.__name__
         """The wire id."""
         self.aliases = aliases
@@ -133,14 +137,14 @@ class Method(Generic[Direct, Wire, R_co]):  # noqa: UP046 - its variance cannot 
             state = getattr(machine, SLOT, None)
             if state is None or not (state.is_managed or running.state is state):
                 return self._as_transaction
-        return self.direct or self.function
+        return self.with_units or self.direct or self.function
 
     @cached_property
     def _as_transaction(self) -> Callable[..., R_co]:
         return as_transaction(self._run_directly, self)
 
     def _run_directly(self, /, *args: Any, **kwargs: Any) -> R_co:
-        return (self.direct or self.function)(*args, **kwargs)
+        return (self.with_units or self.direct or self.function)(*args, **kwargs)
 
     def __call__(self, machine: object = None, /, *args: Direct.args, **kwargs: Direct.kwargs) -> R_co:
         """Run the method on a state machine, as `Base.add(self, 3)` does in a subclass.
@@ -420,6 +424,7 @@ class Call:
         for parameter in parameters:
             _check_parameter(self.where, parameter, hints)
         parameters = _without_field_infos(parameters, hints)
+        _inherit_units(owner, method.name, hints)
         self.result_type = _result_type(self.where, function, hints)
         self.signature = method.__signature__.replace(parameters=parameters)
         """The signature that clients see, without `self` and the context."""
@@ -450,6 +455,7 @@ class Call:
         tree = type_tree(self.shapes[0])
         assert isinstance(tree, StructType), "a call is a struct"
         self.parameters = tree.fields
+        self.durations = DurationArguments(tree.fields) if has_durations(tree) else None
         self.has_rules = has_rules(tree)
         """Whether pydantic has limits or validators for the arguments."""
         self.rules = ArgumentRules(tree, Place(owner, function))
@@ -471,6 +477,10 @@ class Call:
             self._encode = partial(self.forbidden_defaults.encode, encode_call=self._encode)
         # Running the method, and encoding its results and errors.
         self.run = _positional(function, parameters)
+        if self.durations is not None and self.takes_context:
+            method.with_units = _requiring_units(method, self.durations)
+            if method.convert is None:  # ready-made methods pass no duration on
+                self.run = partial(_run_with_durations, self.run, self.durations)
         self.errors = method.errors
         self.has_hidden_fields = has_private = has_private_fields(self.result_type)
         """Whether results have private fields, which msgspec would omit."""
@@ -536,16 +546,33 @@ class Call:
         )
 
     def encode(self, *args: Any, **kwargs: Any) -> bytes:
-        """Encode a call with these arguments.
+        """Encode a call with a Python caller's arguments.
 
         Raises:
             TypeError: arguments are missing or surplus, cannot be encoded, or would arrive changed.
         """
         try:
+            if self.durations is not None:
+                args, kwargs = self.durations.convert(args, kwargs, to_milliseconds)
             if self._convert is not None:
                 return self._encode(self.shapes[0](*self._convert(*args, **kwargs)))
             return self._encode(self.shapes[0](*args, **kwargs))
         except (TypeError, OverflowError, UnicodeEncodeError) as error:  # the last for a lone surrogate
+            raise self._cannot_encode(error) from None
+
+    def as_decoded(self, /, *args: Any, **kwargs: Any) -> tuple[Any, ...]:
+        """Return all of a Python caller's arguments by position, as `encode_decoded` takes them."""
+        if self.durations is not None:
+            args, kwargs = self.durations.convert(args, kwargs, to_milliseconds)
+        if self._convert is not None:
+            args, kwargs = self._convert(*args, **kwargs), {}
+        return msgspec.structs.astuple(self.shapes[0](*args, **kwargs))
+
+    def encode_decoded(self, /, *args: Any, **kwargs: Any) -> bytes:
+        """Encode a call like `encode`, from arguments as the method gets them, in which a duration is an integer."""
+        try:
+            return self._encode(self.shapes[0](*args, **kwargs))
+        except (TypeError, OverflowError, UnicodeEncodeError) as error:
             raise self._cannot_encode(error) from None
 
     def encode_validated(self, /, *args: Any, **kwargs: Any) -> bytes:
@@ -633,6 +660,47 @@ def _without_field_infos(
             parameter.replace(default=parameter.empty if default is msgspec.NODEFAULT else default)
         )
     return rewritten
+
+
+def _inherit_units(owner: type, name: str, hints: dict[str, Any]) -> None:
+    """Make `ttl: int` a duration if it is one in the method that it overrides, which changes `hints`."""
+    for base in owner.__mro__[1:]:
+        if isinstance(overridden := vars(base).get(name), Method) and overridden._owner is not None:
+            for field in overridden.call.parameters:
+                if mark := next(filter(is_duration, (field.type, *children(field.type))), None):
+                    assert isinstance(mark, Metadata)
+                    meta = msgspec.Meta(extra=mark.extra, extra_json_schema=mark.extra_json_schema)
+                    if hints.get(field.name) is int:
+                        hints[field.name] = Annotated[int, meta]
+                    elif hints.get(field.name) == int | None:
+                        hints[field.name] = Annotated[int, meta] | None
+            return
+
+
+def _requiring_units[R](method: Method[..., ..., R], durations: DurationArguments) -> Callable[..., R]:
+    """Wrap a command for direct calls, so that it takes durations as a client does."""
+    context_name = list(method.__signature__.parameters)[1]
+
+    @wraps(method.function)
+    def call(machine: object, /, *args: Any, **kwargs: Any) -> R:
+        function = method.direct or method.function
+        context = args[0] if args else kwargs.get(context_name)
+        if not isinstance(context, Context) or context.level < REQUIRES_UNITS:
+            return function(machine, *args, **kwargs)
+        head, (rest, kwargs) = args[:1], durations.convert(args[1:], kwargs, context._to_milliseconds)
+        if method.convert is not None:
+            return function(machine, *head, *rest, **kwargs)
+        with context._receiving(durations.found_in(rest, kwargs)):
+            return function(machine, *head, *rest, **kwargs)
+
+    return call
+
+
+def _run_with_durations(
+    run: Callable[..., Any], durations: DurationArguments, machine: object, context: Context, *args: Any
+) -> Any:
+    with context._receiving(durations.found_in(args, {})):
+        return run(machine, context, *args)
 
 
 def _missing_argument(name: str) -> None:

@@ -18,6 +18,7 @@ from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.serialization import map_deep, with_private_fields
 from raftlog.machine.values.codec import ARGUMENTS, codec_of
+from raftlog.machine.values.durations import mapper_of, with_milliseconds, write_milliseconds
 from raftlog.machine.values.nodes import OBJECT_TYPES, PydanticClass, classes_of, has_node, walk_type
 from raftlog.machine.values.object_fields import SCALAR_TYPES, ObjectChecker
 from raftlog.machine.values.type_tree import is_native, type_tree
@@ -53,7 +54,7 @@ def decode_arguments(
     call, content = method.call, text.strip() or b"[]"
     if not content.startswith((b"[", b"{")):  # a file with a byte-order mark, or in UTF-16
         content = decode_text(text).strip().encode()
-    if call.has_rules or call.own_decoders:
+    if call.has_rules or call.own_decoders or call.durations:
         try:
             return _decode_each_argument(method, content, objects or {})
         except (ValueError, TypeError, RecursionError) as error:
@@ -97,7 +98,9 @@ def _decode_each_argument(
     for field in msgspec.structs.fields(call.shapes[0]):
         if field.name in arguments:
             try:
-                arguments[field.name] = _decode_argument(field.type, bytes(arguments[field.name]))
+                arguments[field.name] = _decode_argument(
+                    field.type, bytes(arguments[field.name]), field.default
+                )
             except ValueError as error:
                 raise (error if isinstance(error, InvalidValue) else InvalidValue(str(error))).within(
                     field.name
@@ -110,11 +113,12 @@ def _decode_each_argument(
     )
 
 
-def _decode_argument(annotation: Any, content: bytes) -> Any:
+def _decode_argument(annotation: Any, content: bytes, default: object) -> Any:
     """Decode an argument in the older form if its type has one, and otherwise in the form of `json_form`."""
     # Keys that msgspec would drop may be aliases.
     if not is_native(annotation) or ObjectChecker.of(annotation).find_data_loss(msgspec.json.decode(content)):
         return form_of(annotation).read(parse_json(content))
+    content = with_milliseconds(type_tree(annotation), content, default)
     nodes = {
         classes_of(node)[0]: node
         for node in walk_type(type_tree(annotation))
@@ -185,7 +189,14 @@ def plain_value[**P, R](method: Method[..., P, R], value: R) -> object:
     """Prepare a method's return value for JSON encoding, so that private fields are included."""
     if not method.call.has_native_result:
         return result_form(method).write(value)
+    if (with_units := _result_durations(method)) is not None:
+        value = with_units(value, lambda count, _: write_milliseconds(count))
     return with_private_fields(value) if method.call.has_hidden_fields else value
+
+
+@cache
+def _result_durations(method: Method[..., ..., Any]) -> Callable[..., Any] | None:
+    return mapper_of(type_tree(method.call.result_type), "result")
 
 
 def fields_of(error: MachineError) -> dict[str, object]:

@@ -7,11 +7,11 @@ the end keep classes working that define the members of `protocols` under their 
 import copy
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, contextmanager
 from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
 from random import Random
-from typing import Any, ClassVar, TypeAlias
+from typing import Any, ClassVar, Literal, TypeAlias
 from uuid import UUID
 
 from raftlog.core.entry import Command
@@ -25,6 +25,7 @@ from raftlog.core.versions import (
     KEEPS_TIME,
     KNOWS_CALLERS,
     LEVEL,
+    REQUIRES_UNITS,
     SEEDS_BY_TIME,
 )
 from raftlog.machine.event import MAX_BYTES_PER_COMMAND, AnyEvent, EventBuffer, check_events
@@ -40,10 +41,9 @@ from raftlog.machine.timer_requests import (
     microseconds_of_date,
     microseconds_of_delay,
     stored_name,
-    warn_of_date,
-    warn_of_delay,
 )
 from raftlog.machine.undo import Undo
+from raftlog.machine.values.durations import to_milliseconds
 from raftlog.util.picklable_error import Portable
 from raftlog.util.text import describe_error
 from raftlog.util.units import Duration, to_seconds
@@ -84,6 +84,7 @@ class Context:
     __slots__ = (
         "_atomic_machine",
         "_bind",
+        "_durations",
         "_outlet",
         "_progress",
         "_random",
@@ -150,6 +151,8 @@ class Context:
         """The feature level of raftlog that is in force at this place in the log."""
         self.table_limit = 0
         """The bytes beyond which this command must not grow the tables, because disks are nearly full; 0 if none."""
+        self._durations = frozenset[int]()
+        """The milliseconds that the running methods have received as durations, and may pass on without a unit."""
         self._random: Random | None = None
         self._seeded_for = -1
         self._outlet = outlet
@@ -299,7 +302,7 @@ class Context:
 
     def call_after(
         self,
-        delay: Micros | timedelta,
+        delay: timedelta | str | Literal[0],
         method: Callable[..., object] | bytes,
         /,
         *args: object,
@@ -308,7 +311,7 @@ class Context:
     ) -> None:
         """Set a timer that runs the command `method(*args)` once, after a `delay` of `monotonic` time.
 
-        Pass a `timedelta`. An integer counts microseconds, and logs a warning if it is less than a second.
+        The delay is a `timedelta`, a text such as "10min", or 0.
 
         A timer never runs early, but may run late. A timer with a `name` replaces any pending timer of that name,
         and can be cancelled. Timers are replicated state, so they survive restarts and leader changes. A command
@@ -330,22 +333,18 @@ class Context:
           until the node restarts, and fails a simulation.
 
         Raises:
-            TypeError: `method` is not a command, the arguments do not match it, or the delay is not an integer or
-                timedelta.
+            TypeError: `method` is not a command, the arguments do not match it, or the delay has no unit.
             RuntimeError: some members still run a release without timers.
 
         Example:
             context.call_after(timedelta(minutes=10), self.release, seat, name=f"release {seat}")
         """
-        if type(delay) is int:
-            warn_of_delay(delay)
-        self._set_timer(
-            self.monotonic + microseconds_of_delay(delay), method, args, name, keep_on_error=keep_on_error
-        )
+        due = self.monotonic + microseconds_of_delay(delay, self.level)
+        self._set_timer(due, method, args, name, keep_on_error=keep_on_error)
 
     def call_at(
         self,
-        log_time: Micros | datetime,
+        log_time: datetime,
         method: Callable[..., object] | bytes,
         /,
         *args: object,
@@ -357,15 +356,13 @@ class Context:
         So a later leader whose clock is ahead does not run the timer early, and time without a leader delays it.
         With `trust_clock`, the timer runs as soon as log time reaches the date, even through a clock jump.
 
-        The date is a `datetime` with a time zone, or microseconds since the Unix epoch. If log time is already ahead
-        of the true time when the timer is set, the timer runs early by that much.
+        The date is a `datetime` with a time zone. If log time is already ahead of the true time when the timer is
+        set, the timer runs early by that much.
 
         Example:
             context.call_at(datetime(2030, 1, 1, tzinfo=UTC), self.close_auction, item)
         """
-        if type(log_time) is int:
-            warn_of_date(log_time, self.log_time)
-        due = microseconds_of_date(log_time) - (0 if trust_clock else self.left_out)
+        due = microseconds_of_date(log_time, self.level) - (0 if trust_clock else self.left_out)
         self._set_timer(due, method, args, name, trusts_clock=bool(trust_clock))
 
     def cancel_timer(self, name: str, *, keep_on_error: bool = False) -> None:
@@ -392,9 +389,23 @@ class Context:
             raise RuntimeError(
                 f"timers need feature level {HAS_TIMERS}, and the cluster is at {self.level}: upgrade all its members"
             )
-        call, stored = encode_timer_call(method, args), None if name is None else stored_name(name)
+        convert = self._to_milliseconds if self.level >= REQUIRES_UNITS else None
+        call, stored = encode_timer_call(method, args, convert), None if name is None else stored_name(name)
         change_type = self._change_type(keep_on_error)
         self.timer_changes.append(change_type(self.ordinal, stored, call, due, trusts_clock, self.version))
+
+    def _to_milliseconds(self, duration: object, name: str) -> Any:
+        return to_milliseconds(duration, name, self._durations)
+
+    @contextmanager
+    def _receiving(self, durations: frozenset[int]) -> Iterator[None]:
+        """Let a method pass on the durations that it has received, as an override of `put_with_ttl` does to `super`."""
+        outer = self._durations
+        self._durations = outer | durations
+        try:
+            yield
+        finally:
+            self._durations = outer
 
     def _change_type(self, keep_on_error: bool) -> type[TimerChange]:
         is_kept = keep_on_error and KEEPS_EFFECTS <= self.level < COMMANDS_ARE_ATOMIC

@@ -1,9 +1,7 @@
 """`TimerChange`, a command's request to set or cancel a timer, and the validation of its arguments for `Context`."""
 
 import hashlib
-import logging
-import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta
 from types import MethodType
 from typing import Any, Final
@@ -11,6 +9,8 @@ from typing import Any, Final
 import msgspec
 
 from raftlog.core.ids import Micros
+from raftlog.core.versions import REQUIRES_UNITS
+from raftlog.util.units import to_seconds, unit_needed
 
 MAX_NAME_LENGTH: Final = 256
 """The max characters of a timer name that are stored as is. Names enter the log, so a longer one is cut and hashed."""
@@ -19,8 +19,6 @@ _MAX_TIME: Final[Micros] = 1 << 58
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
 _A_TIMEDELTA: Final = "a timedelta such as timedelta(seconds=1.5)"
-_SECOND: Final[Micros] = 1_000_000
-_warned_lines = set[tuple[str, int]]()
 
 
 class TimerChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -58,54 +56,45 @@ def stored_name(name: str) -> str:
     )
 
 
-def microseconds_of_date(date: Micros | datetime) -> Micros:
-    """Convert a date to log time.
+def microseconds_of_date(date: object, level: int) -> Micros:
+    """Convert a date to log time. Below `REQUIRES_UNITS`, an integer counts microseconds.
 
     Raises:
-        TypeError: the date is neither an integer nor a datetime.
+        TypeError: the date is not a datetime.
         ValueError: the date has no time zone, or is out of range.
     """
     if not isinstance(date, datetime):
-        return _validate_time(date, "a datetime")
+        if level < REQUIRES_UNITS:
+            return _validate_time(date, "a datetime")
+        raise TypeError(
+            f"call_at takes a datetime, not {type(date).__name__}: write context.now + timedelta(...), or "
+            "datetime.fromtimestamp(seconds, UTC)"
+        )
     if date.utcoffset() is None:
         raise ValueError(f"{date} has no time zone, and that of the nodes may differ: give it one")
     return (date - _EPOCH) // _MICROSECOND
 
 
-def microseconds_of_delay(delay: Micros | timedelta) -> Micros:
-    """Convert a delay to microseconds.
+def microseconds_of_delay(delay: object, level: int) -> Micros:
+    """Convert a delay to microseconds. Below `REQUIRES_UNITS`, an integer counts microseconds.
 
     Raises:
-        TypeError: the delay is neither an integer nor a timedelta.
-        ValueError: the delay is out of range.
+        TypeError: the delay is not a timedelta, a text or 0.
+        ValueError: the delay is out of range, or a text is not a duration with a unit.
     """
-    return _validate_time(delay // _MICROSECOND if isinstance(delay, timedelta) else delay, _A_TIMEDELTA)
-
-
-def warn_of_delay(delay: Micros) -> None:
-    """Warn if a bare number is so small that its author probably meant seconds. Call this from `Context` only."""
-    if 0 < delay < _SECOND:
-        _warn_once(
-            f"this timer runs after {delay / 1000:g} ms, because a bare number counts microseconds. For seconds, "
-            f"write timedelta(seconds={delay}); to keep this delay, write timedelta(microseconds={delay})"
+    if isinstance(delay, timedelta):
+        return _validate_time(delay // _MICROSECOND, _A_TIMEDELTA)
+    if level < REQUIRES_UNITS:
+        return _validate_time(delay, _A_TIMEDELTA)
+    if isinstance(delay, str):
+        return _validate_time(round(to_seconds(delay) * 1_000_000), _A_TIMEDELTA)
+    if not isinstance(delay, int | float):
+        raise TypeError(
+            f'the delay of a timer is a timedelta or a text such as "10min", not {type(delay).__name__}'
         )
-
-
-def warn_of_date(date: Micros, now: Micros) -> None:
-    """Warn if a bare number looks like seconds or milliseconds since 1970, or like seconds added to the log time."""
-    if 0 < date < now // 100 or 0 < date - now < _SECOND:
-        _warn_once(
-            "this timer runs at once, because a bare number counts microseconds since 1970: pass a datetime"
-        )
-
-
-def _warn_once(text: str) -> None:
-    # `warnings` could raise, and so change the command's result on one node.
-    caller = sys._getframe(3)
-    place = caller.f_code.co_filename, caller.f_lineno
-    if place not in _warned_lines and not caller.f_globals.get("__name__", "").startswith("statemachines."):
-        _warned_lines.add(place)
-        logging.getLogger("raftlog.timers").warning("%s:%d: %s", *place, text)
+    if delay:
+        raise TypeError(unit_needed("the delay of a timer", delay, "microseconds"))
+    return 0
 
 
 def _validate_time(time: object, or_else: str) -> Micros:
@@ -116,7 +105,9 @@ def _validate_time(time: object, or_else: str) -> Micros:
     return time
 
 
-def encode_timer_call(method: object, args: Sequence[object]) -> bytes:
+def encode_timer_call(
+    method: object, args: Sequence[object], convert_duration: Callable[[Any, str], Any] | None = None
+) -> bytes:
     """Encode the command that a timer runs. `method` is `Shop.close`, `self.close`, or an already encoded command.
 
     Raises:
@@ -128,6 +119,8 @@ def encode_timer_call(method: object, args: Sequence[object]) -> bytes:
     if call is None or call.is_query:
         name = getattr(method, "__qualname__", None) or f"a {type(method).__name__}"
         raise TypeError(f"a timer runs a command, and {name} is none: write @command above the method")
+    if convert_duration is not None and call.durations is not None:
+        args, _ = call.durations.convert(args, {}, convert_duration)
     body: bytes = call.encode_for_timer(*args)
     try:
         call.decode(body)

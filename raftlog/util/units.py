@@ -78,9 +78,7 @@ def parse_duration(text: str, *, unit: str | None = "s") -> float:
     The units are `ns`, `us`, `ms`, `s`, `m` or `min`, `h`, `d`, `w`, `mo` and `y`. `6M`, `1y6m` and `1:30` are
     ambiguous, although flags that delete nothing read `6M` as minutes and warn.
 
-    Always write a unit. Where a bare number still works, it counts milliseconds in `--heartbeat`,
-    `--election-timeout` and the arguments of the key-value store, locks and queue; microseconds in timers; days in
-    `--days`; and seconds elsewhere. Limits on retention warn of a bare number, or reject it.
+    A bare number counts seconds, or the unit that a name such as `--days` says. Everywhere else, raftlog rejects it.
 
     Example:
         parse_duration("1h30m")  # 5400.0
@@ -98,6 +96,14 @@ def parse_duration(text: str, *, unit: str | None = "s") -> float:
             if not math.isnan(number := float(text)):
                 return _seconds([(number, _UNITS[unit])])
     return _seconds(_duration_parts(text))
+
+
+def unit_needed(name: str, number: float, former_unit: str) -> str:
+    """Return the message that rejects a bare number from Python, which earlier releases read as `former_unit`."""
+    return (
+        f'{name} is the bare number {number}, and needs a unit: write timedelta(seconds={number}) or "{number}s" for '
+        f"seconds, or timedelta({former_unit}={number})"
+    )
 
 
 def parse_calendar_duration(text: str) -> CalendarDuration:

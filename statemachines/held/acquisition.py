@@ -5,6 +5,7 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import NamedTuple
 
 from raftlog import CallError, CallFailed, CallUnknown, Client, SessionLost
@@ -67,11 +68,6 @@ class Grant(NamedTuple):
     """The local time just before the request was sent."""
     seconds: float
     holder: str
-
-
-def milliseconds(seconds: float) -> int:
-    """Convert seconds to milliseconds, rounding up so that a lease is never shorter than requested."""
-    return math.ceil(seconds * 1000)
 
 
 class Acquisition:
@@ -146,7 +142,7 @@ class Acquisition:
         self._used_holders.add(self._holder)
         try:
             lease = await self._client.call(
-                Locks.acquire, self._request.name, self._holder, milliseconds(seconds)
+                Locks.acquire, self._request.name, self._holder, timedelta(seconds=seconds)
             )
         except Held, CallFailed:
             self._used_holders = previous_holders
@@ -183,7 +179,7 @@ class Acquisition:
     async def _join_queue(self) -> bool:
         """Join the queue or stay in it, and return whether the lock has been offered to this client."""
         self._used_holders.add(self._holder)
-        name, ttl = self._request.name, milliseconds(min(OFFER_SECONDS, self._request.ttl))
+        name, ttl = self._request.name, timedelta(seconds=min(OFFER_SECONDS, self._request.ttl))
         try:
             lease = await self._client.call(
                 Locks.acquire, name, self._holder, ttl, wait=True, bound=self._has_session

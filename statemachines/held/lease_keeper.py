@@ -5,9 +5,10 @@ import os
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import timedelta
 
 from raftlog import CallError, Client, SessionLost
-from statemachines.held.acquisition import CLEANUP_SECONDS, Acquisition, Grant, LockRequest, milliseconds
+from statemachines.held.acquisition import CLEANUP_SECONDS, Acquisition, Grant, LockRequest
 from statemachines.held.errors import LockLost, is_transient
 from statemachines.lock import Locks, NotHeld
 
@@ -143,7 +144,7 @@ class LeaseKeeper:
         for _ in range(2):
             with suppress(SessionLost):  # the next command has a new session
                 if (rest := self._keep_until - self._clock()) > 0:
-                    await client.call(Locks.renew, lock.name, lock.token, milliseconds(rest))
+                    await client.call(Locks.renew, lock.name, lock.token, timedelta(seconds=rest))
                 else:
                     await client.call(Locks.release, lock.name, lock.token)
                 return
@@ -172,7 +173,7 @@ class LeaseKeeper:
             # Every lease covers `at_least`, so that the lock stays held that long even if this process dies.
             seconds = max(self._request.ttl, self._keep_until - sent)
             try:
-                lease = await client.call(Locks.renew, lock.name, lock.token, milliseconds(seconds))
+                lease = await client.call(Locks.renew, lock.name, lock.token, timedelta(seconds=seconds))
             except CallError as error:
                 # Retry even permanent errors, since another node may accept the call. The lease is safe until it
                 # expires.

@@ -6,7 +6,7 @@ from typing import TypeAlias
 
 from msgspec.structs import replace
 
-from statemachines.conversions import as_bytes, as_milliseconds
+from statemachines.conversions import as_bytes
 from statemachines.kv.values import Condition, HistoryLimits, IfValue, Operation, Put
 
 _Arguments: TypeAlias = tuple[object, ...]
@@ -17,13 +17,13 @@ def put(key: str, value: bytes | str) -> _Arguments:
 
 
 def put_with_ttl(
-    key: str, value: bytes | str, ttl: timedelta | int, if_version: int | None = None
+    key: str, value: bytes | str, ttl: timedelta | str, if_version: int | None = None
 ) -> _Arguments:
-    return key, as_bytes(value), as_milliseconds(ttl), if_version
+    return key, as_bytes(value), ttl, if_version
 
 
-def set_ttl(key: str, ttl: timedelta | int | None) -> _Arguments:
-    return key, as_milliseconds(ttl)
+def set_ttl(key: str, ttl: timedelta | str | None) -> _Arguments:
+    return key, ttl
 
 
 def compare_and_set(key: str, expected: bytes | str | None, value: bytes | str | None) -> _Arguments:
@@ -44,24 +44,23 @@ def put_many(puts: Sequence[Put]) -> _Arguments:
     return (_converted(puts),)
 
 
-def grant_lease(ttl: timedelta | int) -> _Arguments:
-    return (as_milliseconds(ttl),)
+def grant_lease(ttl: timedelta | str) -> _Arguments:
+    return (ttl,)
 
 
 def keep_history(limits: HistoryLimits | None) -> _Arguments:
-    is_valid = isinstance(limits, HistoryLimits)
-    return (replace(limits, age=as_milliseconds(limits.age)) if limits and is_valid else limits,)
+    return (limits,)
 
 
 def _converted(parts: object) -> object:
-    """Convert the values and TTLs of conditions or operations. What is no list is left for the encoder to reject."""
+    """Convert the values of conditions or operations. What is no list is left for the encoder to reject."""
     if not isinstance(parts, list | tuple):
         return parts
     converted = list(parts)
     for position, part in enumerate(converted):
         if isinstance(part, Put):
-            if part.ttl is not None or type(part.value) is not bytes:
-                converted[position] = replace(part, value=as_bytes(part.value), ttl=as_milliseconds(part.ttl))
+            if type(part.value) is not bytes:
+                converted[position] = replace(part, value=as_bytes(part.value))
         elif isinstance(part, IfValue):
             converted[position] = replace(part, value=as_bytes(part.value))
     return converted

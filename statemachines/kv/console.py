@@ -152,8 +152,8 @@ async def _render_key(page: ConsolePage, key: str) -> None:
     )
     as_seen = {"key": key, "version": current.version}
     errors: dict[type[MachineError], str] = {Mismatch: "Another client has changed or deleted this key."}
-    # No command preserves an expiry, so Edit writes the remaining TTL. `recheck` recomputes the TTL on
-    # confirmation, which also picks up an expiry that another client has set since without changing the version.
+    # Below feature level 12 no command preserves an expiry, so Edit writes the remaining TTL. `recheck` recomputes it
+    # on confirmation, which also picks up an expiry that another client has set since without changing the version.
     ttl = None if expires is None else min((expires - time.time_ns() // 1000) // 1000, MAX_TTL)
     if obstacle := _why_not_editable(current.value, ttl):
         edit: object = obstacle if page.may_write else None
@@ -166,7 +166,7 @@ async def _render_key(page: ConsolePage, key: str) -> None:
             "Edit",
             f"Write this value to {key!r}, unless it has changed since?{' It keeps its expiry.' if ttl else ''}",
             KeyValue.put_with_ttl if ttl else KeyValue.set_if_version,
-            {"key": key, "ttl": ttl, "if_version": current.version} if ttl else as_seen,
+            {"key": key, "ttl": f"{ttl}ms", "if_version": current.version} if ttl else as_seen,
             {"value": current.value.decode()},
             errors=errors,
             recheck=f"edit version {current.version}",

@@ -7,7 +7,7 @@ job, because the simple commands also work with subclasses that override them, a
 import re
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing, suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, NamedTuple
 from urllib.parse import quote, unquote
 
@@ -383,8 +383,7 @@ def _versions(request: web.Request, header: str, *, weak: bool) -> frozenset[int
     return frozenset(int(name) for name in names if _VERSION.fullmatch(name))
 
 
-def _ttl(request: web.Request) -> int | None:
-    """Return the parameter `ttl` in milliseconds."""
+def _ttl(request: web.Request) -> timedelta | None:
     if (text := request.query.get("ttl")) is None:
         return None
     try:
@@ -393,7 +392,7 @@ def _ttl(request: web.Request) -> int | None:
         raise HttpRefused(400, f"ttl: {error}", fields={"path": "ttl"}) from None
     if not 1 <= ttl <= MAX_TTL:
         raise HttpRefused(400, f"ttl is {text!r}: give 1ms to 10y", fields={"path": "ttl"})
-    return round(ttl)
+    return timedelta(milliseconds=round(ttl))
 
 
 def _moment(request: web.Request, name: str) -> int | datetime:

@@ -1,6 +1,7 @@
 """`KeyValue`, the state machine of the key-value store. Import it from `statemachines.kv`."""
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from datetime import timedelta
 from hashlib import blake2b
 from itertools import chain, islice, takewhile
 from typing import Any, ClassVar
@@ -119,8 +120,8 @@ _PAST_ERRORS = NoHistory, NotKept
 class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     """An ordered map from str to bytes that emits a `Changed` event for every change.
 
-    A value may be given as text, which is stored as UTF-8. A TTL is a `timedelta` in Python, and text such as "60s"
-    elsewhere; a bare number counts milliseconds.
+    A value may be given as text, which is stored as UTF-8. A TTL is a `timedelta` or a text such as "60s". Results
+    count milliseconds: to reuse the `ttl` of an entry, write `timedelta(milliseconds=entry.ttl)`.
 
     A key with a TTL is removed by a timer, as if by `delete`, and stays visible until that timer runs. Writing the
     key without a TTL cancels the expiry. Time without a leader does not count towards a TTL. The same holds for leases.
@@ -797,7 +798,8 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
         def set_timer(name: str, due: int, method: Callable[..., object], *args: object) -> None:
             if due_of(name) != due:
-                context.call_after(due - context.monotonic, method, *args, name=name, keep_on_error=True)
+                delay = timedelta(microseconds=due - context.monotonic)
+                context.call_after(delay, method, *args, name=name, keep_on_error=True)
 
         stored = self._items if self.__backlog is None else self.__backlog.stored
         # If the subclass's `_write` can reject a value, an expiry without a timer may belong to a rejected value.
@@ -1153,7 +1155,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         if history is not None and not history.trim(5 * self._reclaimed_per_command, context.monotonic):
             context.call_after(0, KeyValue.kv_trim_history, name=_HISTORY_TIMER, keep_on_error=True)
         elif history is not None and (expiry := history.next_expiry) is not None:
-            delay = max(expiry - context.monotonic, _MIN_TRIM_INTERVAL)
+            delay = timedelta(microseconds=max(expiry - context.monotonic, _MIN_TRIM_INTERVAL))
             context.call_after(delay, KeyValue.kv_trim_history, name=_HISTORY_TIMER, keep_on_error=True)
         else:
             context.cancel_timer(_HISTORY_TIMER, keep_on_error=True)
@@ -1168,7 +1170,11 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     def __extend_lease(self, context: Context, id: int) -> None:
         lease = self.__leases[id]
         context.call_after(
-            lease.ttl * 1000, KeyValue.kv_expire_lease, id, name=f"{_LEASE_TIMER} {id}", keep_on_error=True
+            timedelta(milliseconds=lease.ttl),
+            KeyValue.kv_expire_lease,
+            id,
+            name=f"{_LEASE_TIMER} {id}",
+            keep_on_error=True,
         )
         lease.deadline = context.monotonic + lease.ttl * 1000
 
@@ -1290,7 +1296,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             self.__was_temporary = None
 
     def __expire_at(self, context: Context, key: str, expiry: tuple[int, int]) -> None:
-        delay = expiry[0] - context.monotonic
+        delay = timedelta(microseconds=expiry[0] - context.monotonic)
         context.call_after(
             delay, KeyValue.remove_expired_key, key, name=f"KeyValue {key}", keep_on_error=True
         )

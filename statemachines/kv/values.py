@@ -254,19 +254,19 @@ class Put(_Tagged, frozen=True, tag="put"):
     key: str
     value: bytes
     ttl: Ttl | None = None
-    """The time after which the key expires, as a `timedelta`. A number counts milliseconds."""
+    """The time after which the key expires, as a `timedelta` or a text such as "60s"."""
     lease: int | None = None
     """The lease with which the key ends."""
     session: bool = False
     """Whether the key ends with the calling client's session."""
 
-    if TYPE_CHECKING:  # `statemachines.kv.arguments` converts the text and the `timedelta`
+    if TYPE_CHECKING:  # a call converts the text and the duration
 
         def __init__(
             self,
             key: str,
             value: bytes | str,
-            ttl: timedelta | int | None = None,
+            ttl: timedelta | str | None = None,
             lease: int | None = None,
             session: bool = False,
         ) -> None: ...
@@ -365,17 +365,17 @@ class HistoryLimits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     versions: Annotated[int, msgspec.Meta(ge=1, le=10_000_000)] = 1_000_000
     """The max number of changes, of all keys together."""
     age: Ttl | None = 7 * 24 * 3600 * 1000
-    """How long a replaced value stays, as a `timedelta` or in milliseconds, or None for no limit.
+    """How long a replaced value stays, as a `timedelta` or a text such as "7d", or None for no limit.
 
-    Time without a leader does not count.
+    Time without a leader does not count. In the result of `store_usage`, Python gets whole milliseconds.
     """
     bytes: Size = 512 << 20
     """The max size of the keys and replaced values. Each change counts 300 bytes extra."""
 
-    if TYPE_CHECKING:  # `statemachines.kv.arguments` converts the `timedelta`
+    if TYPE_CHECKING:  # a call converts the duration
 
         def __init__(
-            self, versions: int = ..., age: timedelta | int | None = ..., bytes: int = ...
+            self, versions: int = ..., age: timedelta | str | None = ..., bytes: int = ...
         ) -> None: ...
 
 

@@ -7,6 +7,7 @@ level, run `python -m tests.compatibility.test_stored_states`.
 import hashlib
 import sys
 from collections.abc import Iterator
+from datetime import timedelta
 from pathlib import Path
 from typing import Annotated
 from unittest.mock import patch
@@ -48,7 +49,7 @@ class Carts(Machine):
         self.carts[user] = self.carts.get(user, 0) + 1
         context.emit(Added(user), key=user)
         if context.level >= HAS_TIMERS:
-            context.call_after(60_000_000, Carts.expire, user, name=user)
+            context.call_after(timedelta(minutes=1), Carts.expire, user, name=user)
         return self.carts[user]
 
     @command(shard_by="user")

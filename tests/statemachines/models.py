@@ -8,7 +8,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-from raftlog import Kind, Machine, Method, Result, check_machine, encode_call
+from raftlog import Kind, Machine, Method, Result, check_machine
 from raftlog.core.ids import Micros
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.calls import is_query
@@ -31,6 +31,7 @@ def compare_with_model(
     """Draw calls and compare what the machine answers with what `model` does.
 
     The model's methods have the names of the machine's, and take the log time before the arguments.
+    Durations are drawn as the methods get them, in milliseconds.
     Log time goes on in steps of `tick`.
     """
     random = Random(seed)
@@ -38,7 +39,9 @@ def compare_with_model(
     commands: list[bytes] = []
     for _ in range(entries):
         drawn = [draw(random) for _ in range(random.randint(1, 4))]
-        bodies = {at: encode_call(getattr(machine, name), *args) for at, (name, args) in enumerate(drawn)}
+        bodies = {
+            at: getattr(machine, name).call.encode_decoded(*args) for at, (name, args) in enumerate(drawn)
+        }
         writes = {at: body for at, body in bodies.items() if not is_query(getattr(machine, drawn[at][0]))}
         commands += writes.values()
         entry = log.entry(*map(sessionless, writes.values()), step=random.randint(0, 3) * tick)

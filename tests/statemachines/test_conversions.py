@@ -1,15 +1,19 @@
 """Text and `timedelta`s as arguments of the ready-made state machines, and values as text and JSON."""
 
-import logging
 from dataclasses import dataclass
 from datetime import timedelta
+from decimal import Decimal
+from functools import partial
 
 import msgspec
 import pytest
 
 from raftlog import Context, command, encode_call
+from raftlog.machine.call_errors import ArgumentsRefused
+from raftlog.machine.json_calls import read_arguments
 from raftlog.machine.json_form import BadJson, form_of, read_word
-from statemachines import conversions
+from raftlog.machine.older_json import decode_arguments
+from raftlog.machine.result import Kind
 from statemachines.kv import Changed, Entry, Got, HistoryLimits, IfValue, Item, KeyValue, Put, Ttl, Versioned
 from statemachines.lock import Locks
 from statemachines.queue import Queue
@@ -47,7 +51,7 @@ MINUTE = timedelta(minutes=1)
 )
 def test_a_call_is_encoded_as_with_bytes_and_milliseconds(method, pythonic, encoded):
     expected = msgspec.msgpack.encode(method.call.shapes[0](*encoded))
-    assert encode_call(method, *pythonic) == encode_call(method, *encoded) == expected
+    assert encode_call(method, *pythonic) == method.call.encode_decoded(*encoded) == expected
     assert encode_call(method, **dict(zip(method.call.names, pythonic, strict=True))) == expected
 
 
@@ -75,30 +79,98 @@ def test_a_subclass_may_pass_text_too_and_old_entries_keep_their_results():
         assert store.get("greeting").value == value
 
 
-def test_a_small_bare_number_keeps_its_meaning_with_one_warning(monkeypatch, caplog):
-    monkeypatch.setattr(conversions, "_has_warned", False)
-    with caplog.at_level(logging.WARNING):
-        encode_call(KeyValue.grant_lease, 1000)
-        assert not caplog.records
-        assert encode_call(KeyValue.grant_lease, 60) == encode_call(
-            KeyValue.grant_lease, timedelta(milliseconds=60)
-        )
-        encode_call(Queue.claim, 5)
-    [record] = caplog.records
-    assert record.getMessage().startswith(f"{__file__}, line ")
-    assert "timedelta(seconds=60)" in record.getMessage()
+def calls_with(ttl):
+    return [
+        (KeyValue.put_with_ttl, "k", b"v", ttl),
+        (KeyValue.set_ttl, "k", ttl),
+        (KeyValue.txn, [], [], [Put("k", b"v", ttl)]),
+        (KeyValue.put_many, (Put("a", b"v"), Put("k", b"v", ttl))),
+        (KeyValue.grant_lease, ttl),
+        (KeyValue.keep_history, HistoryLimits(age=ttl)),
+        (Locks.acquire, "n", "h", ttl),
+        (Locks.renew, "n", 1, ttl),
+        (Queue.enqueue_later, b"v", ttl),
+        (Queue.claim, ttl),
+        (Queue.put_back_later, 1, ttl),
+        (Queue.extend, 1, ttl),
+    ]
+
+
+@pytest.mark.parametrize("number", [60, 86_400, 1.5])
+def test_a_client_a_plain_instance_and_a_timer_reject_a_bare_number(number):
+    for method, *arguments in calls_with(number):
+        machine = {"KeyValue": KeyValue, "Locks": Locks, "Queue": Queue}[method.call.owner]()
+        for call in (
+            partial(encode_call, method),
+            partial(method, machine, Context()),
+            partial(Context().call_after, "1s", method),
+        ):
+            with pytest.raises(TypeError, match=rf"timedelta\(seconds={number}\)"):
+                call(*arguments)
+
+
+def test_the_older_json_takes_a_unit_and_rejects_a_bare_number():
+    for (method, *with_unit), (_, *bare) in zip(calls_with("1min"), calls_with(60), strict=True):
+        decoded = decode_arguments(method, msgspec.json.encode(with_unit))
+        assert method.call.encode_decoded(*decoded) == encode_call(method, *with_unit)
+        with pytest.raises(ArgumentsRefused, match='60 has no unit: write "60s"'):
+            decode_arguments(method, msgspec.json.encode(bare))
+
+
+def test_limits_that_json_returns_can_be_sent_again():
+    written = form_of(HistoryLimits).write(HistoryLimits(age=90_000))
+    assert written["age"] == "90s"
+    content = msgspec.json.encode({"limits": written})
+    assert read_arguments(KeyValue.keep_history, content) == (HistoryLimits(age=90_000),)
+
+
+class Logins(KeyValue):
+    allow_bypass = True
+
+    @command
+    def put_with_ttl(
+        self, context: Context, key: str, value: bytes, ttl: int, if_version: int | None = None
+    ) -> int:
+        return super().put_with_ttl(context, key.lower(), value, ttl, if_version)
+
+    @command
+    def log_in(self, context: Context, user: str, ttl: Ttl) -> None:
+        self.put_many(context, [Put(user, b"", ttl)])
+
+    @command
+    def block(self, context: Context, user: str) -> None:
+        self.put_with_ttl(context, user, b"", 60)
 
 
 @pytest.mark.parametrize(
-    "word, milliseconds", [("60s", 60_000), ("1h30m", 5_400_000), ("60", 60), ("9ms", 9)]
+    "method, arguments", [(Logins.put_with_ttl, ("Ann", b"")), (Logins.log_in, ("ann",))]
 )
+def test_a_subclass_passes_on_the_duration_that_it_has_received(method, arguments):
+    plain, replicated = Logins(), Logins()
+    method(plain, Context(), *arguments, "1min")
+    assert replicated.apply(encode_call(method, *arguments, MINUTE), Context()).kind is Kind.OK
+    assert plain.get_entry("ann").ttl == replicated.get_entry("ann").ttl == 60_000
+    with pytest.raises(TypeError, match="bare number 60"):
+        encode_call(method, *arguments, 60)
+
+
+def test_a_subclass_cannot_pass_a_bare_number_and_old_entries_keep_their_milliseconds():
+    store = Logins()
+    with pytest.raises(TypeError, match="bare number 60"):
+        store.block(Context(), "ann")
+    store.block(Context(level=11), "ann")
+    store.set_ttl(Context(level=11), "bob", MINUTE)
+    assert store.get_entry("ann").ttl == 60
+
+
+@pytest.mark.parametrize("word, milliseconds", [("60s", 60_000), ("1h30m", 5_400_000), ("9ms", 9)])
 def test_json_and_the_shell_take_a_unit(word, milliseconds):
     for form in (form_of(Ttl), form_of(Ttl | None)):
         assert form.read(read_word(form, word)) == milliseconds
     assert form_of(Put).read({"type": "put", "key": "k", "value": "v", "ttl": word}).ttl == milliseconds
 
 
-@pytest.mark.parametrize("word", ["soon", "0s", "100y"])
+@pytest.mark.parametrize("word", ["soon", "0s", "100y", "60", 90, Decimal("1.5"), 60_000])
 def test_a_bad_duration_is_rejected(word):
     with pytest.raises(BadJson):
         form_of(Ttl).read(word)

@@ -1,5 +1,7 @@
 """A subclass's declared error leaves the ready-made state machines with their timers and events."""
 
+from datetime import timedelta
+
 import pytest
 
 from raftlog import Context, Event, MachineError, command
@@ -27,7 +29,7 @@ def rejecting(base: type, level: int = KEEPS_EFFECTS) -> Replica:
         @command(errors=[Rejected])
         def reject_after(self, context: Context, call: bytes) -> None:
             context.emit(Noted())
-            context.call_after(MS, call, name="own")
+            context.call_after(timedelta(microseconds=MS), call, name="own")
             self.apply(call, context)
             raise Rejected
 
@@ -41,7 +43,7 @@ def reject_after(replica: Replica, *call: object) -> None:
 
 def test_a_stored_key_is_reported_and_expires() -> None:
     store = rejecting(KeyValue)
-    reject_after(store, KeyValue.put_with_ttl, "token", b"", 5)
+    reject_after(store, KeyValue.put_with_ttl, "token", b"", "5ms")
     assert [(row.kind, row.n) for row in store.applier.emitted] == [("Changed", 0)]
     store.pass_time(5 * MS)
     assert store.state.get("token") is None
@@ -50,11 +52,11 @@ def test_a_stored_key_is_reported_and_expires() -> None:
 @pytest.mark.parametrize("level", [KEEPS_EFFECTS - 1, KEEPS_EFFECTS])
 def test_expiries_hold_at_once_or_when_the_level_rises(level: int) -> None:
     store = rejecting(KeyValue, level)
-    reject_after(store, KeyValue.grant_lease, 5)
-    reject_after(store, KeyValue.put_many, [Put("leased", b"", lease=1), Put("new", b"", ttl=5)])
+    reject_after(store, KeyValue.grant_lease, "5ms")
+    reject_after(store, KeyValue.put_many, [Put("leased", b"", lease=1), Put("new", b"", ttl="5ms")])
     for key, ttl in (("shorter", 5), ("longer", 20), ("permanent", None)):
-        store.call(KeyValue.put_with_ttl, key, b"", 10)
-        reject_after(store, KeyValue.set_ttl, key, ttl)
+        store.call(KeyValue.put_with_ttl, key, b"", "10ms")
+        reject_after(store, KeyValue.set_ttl, key, ttl and f"{ttl}ms")
     store.pass_time(5 * MS)
     if level < KEEPS_EFFECTS:
         assert store.state.count() == 5
@@ -83,12 +85,12 @@ class Validated(KeyValue):
 @pytest.mark.parametrize("level, count", [(COMMANDS_ARE_ATOMIC - 1, 4), (LEVEL, 3)])
 def test_each_value_keeps_its_own_expiry_if_a_write_raises(level: int, count: int) -> None:
     store = Replica(Validated, level=level)
-    store.call(KeyValue.grant_lease, 5)
+    store.call(KeyValue.grant_lease, "5ms")
     store.call(
-        KeyValue.put_many, [Put("permanent", b""), Put("ttl", b"", ttl=5), Put("leased", b"", lease=1)]
+        KeyValue.put_many, [Put("permanent", b""), Put("ttl", b"", ttl="5ms"), Put("leased", b"", lease=1)]
     )
-    store.call(KeyValue.put_with_ttl, "permanent", b"before", 5)
-    for put in (Put("ttl", b"before"), Put("leased", b"before"), Put("new", b"after", ttl=5)):
+    store.call(KeyValue.put_with_ttl, "permanent", b"before", "5ms")
+    for put in (Put("ttl", b"before"), Put("leased", b"before"), Put("new", b"after", ttl="5ms")):
         store.call(KeyValue.put_many, [put])
     assert store.state.count() == count
     store.pass_time(5 * MS)
@@ -98,7 +100,7 @@ def test_each_value_keeps_its_own_expiry_if_a_write_raises(level: int, count: in
 def test_an_upgrade_deletes_no_key_by_the_expiry_of_a_rejected_value() -> None:
     store = Replica(Validated, level=KEEPS_EFFECTS - 1)
     store.call(KeyValue.put, "permanent", b"kept")
-    assert store.call(KeyValue.put_with_ttl, "permanent", b"declared", 5).kind is Kind.ERROR
+    assert store.call(KeyValue.put_with_ttl, "permanent", b"declared", "5ms").kind is Kind.ERROR
     store.applier.apply(store.log.rise())
     store.pass_time(10 * MS)
     assert store.state.get("permanent").value == b"kept"
@@ -107,14 +109,14 @@ def test_an_upgrade_deletes_no_key_by_the_expiry_of_a_rejected_value() -> None:
 def test_a_lock_passes_to_its_waiter() -> None:
     locks = rejecting(Locks)
     for holder in ("ada", "bob"):
-        reject_after(locks, Locks.acquire, "a", holder, 5, True)
+        reject_after(locks, Locks.acquire, "a", holder, "5ms", True)
     locks.pass_time(5 * MS)
     assert locks.state.look("a").lease.holder == "bob"
 
 
 def test_delays_and_claims_end() -> None:
     queue = rejecting(Queue)
-    for call in ((Queue.enqueue_later, b"", 5), (Queue.claim, 5)):
+    for call in ((Queue.enqueue_later, b"", "5ms"), (Queue.claim, "5ms")):
         reject_after(queue, *call)
         assert not queue.state.first_items()
         queue.pass_time(5 * MS)

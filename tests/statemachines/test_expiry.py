@@ -1,6 +1,7 @@
 """Leases, claims and keys end by timers, without a further command; not so before all members have timers."""
 
 import asyncio
+from datetime import timedelta
 
 import pytest
 
@@ -30,10 +31,10 @@ async def test_each_waiting_client_gets_the_lock_when_the_lease_before_it_ends(
     world: SimulatedCluster,
 ) -> None:
     async with client_of(world, "client") as client:
-        lease = await client.call(Locks.acquire, "job", "ann", 500)
+        lease = await client.call(Locks.acquire, "job", "ann", "500ms")
         for holder in ("bob", "eve"):
-            await client.call(Locks.acquire, "job", holder, 500, wait=True)
-        await client.call(Locks.renew, "job", lease.token, 1_000)
+            await client.call(Locks.acquire, "job", holder, "500ms", wait=True)
+        await client.call(Locks.renew, "job", lease.token, "1s")
         holders = []
         await asyncio.sleep(0.25)
         for _ in range(4):
@@ -49,7 +50,10 @@ async def test_all_locks_of_an_ended_session_are_removed_without_further_command
     world: SimulatedCluster,
 ) -> None:
     async with client_of(world, "client") as client:
-        await client.call_many(Locks.acquire, [(f"lock {n}", "ann", DAY, False, True) for n in range(600)])
+        await client.call_many(
+            Locks.acquire,
+            [(f"lock {n}", "ann", timedelta(milliseconds=DAY), False, True) for n in range(600)],
+        )
         assert pending_timers(world) == 600
     await until(lambda: not machine_of(leader_of(world)).locks and not pending_timers(world), 2)
 
@@ -57,10 +61,10 @@ async def test_all_locks_of_an_ended_session_are_removed_without_further_command
 @cluster_test(machine=Queue)
 async def test_claims_and_delays_end_on_time(world: SimulatedCluster) -> None:
     async with client_of(world, "client") as client:
-        await client.call(Queue.enqueue_later, b"later", 1_000)
+        await client.call(Queue.enqueue_later, b"later", "1s")
         await client.call_many(Queue.enqueue, [(b"lost",), (b"done",)])
-        assert (await client.call(Queue.claim, 500)).value == b"lost"
-        await client.call(Queue.done, (await client.call(Queue.claim, DAY)).claim)
+        assert (await client.call(Queue.claim, "500ms")).value == b"lost"
+        await client.call(Queue.done, (await client.call(Queue.claim, timedelta(milliseconds=DAY))).claim)
         counts = []
         for seconds in (0.1, 0.5, 0.5):
             await asyncio.sleep(seconds)
@@ -74,13 +78,13 @@ async def test_claims_and_delays_end_on_time(world: SimulatedCluster) -> None:
 async def test_watchers_see_a_key_expire_unless_it_was_written_again(world: SimulatedCluster) -> None:
     async with client_of(world, "client") as client:
         keys = ("put", "swapped", "deleted", "kept", "prolonged", "expires")
-        await client.call_many(KeyValue.put_with_ttl, [(key, b"", 500) for key in keys])
+        await client.call_many(KeyValue.put_with_ttl, [(key, b"", "500ms") for key in keys])
         await client.call(KeyValue.put, "put", b"")
         await client.call(KeyValue.compare_and_set, "swapped", b"", b"")
         await client.call(KeyValue.delete, "deleted")
         await client.call(KeyValue.put, "deleted", b"")
         await client.call(KeyValue.set_ttl, "kept", None)
-        await client.call(KeyValue.set_ttl, "prolonged", 1_000)
+        await client.call(KeyValue.set_ttl, "prolonged", "1s")
         await client.call(KeyValue.remove_expired_key, "expires")
         assert pending_timers(world) == 2
         async with client.subscribe(Changed) as changes:
@@ -94,21 +98,21 @@ async def test_watchers_see_a_key_expire_unless_it_was_written_again(world: Simu
 
 def test_a_key_is_put_with_a_ttl_only_at_the_expected_version() -> None:
     store, context = KeyValue(), Context(log_time=7_000, left_out=5_000)
-    assert store.put_with_ttl(context, "leader", b"ann", 3, if_version=0) == 1
+    assert store.put_with_ttl(context, "leader", b"ann", "3ms", if_version=0) == 1
     with pytest.raises(Mismatch):
-        store.put_with_ttl(context, "leader", b"bob", 9, if_version=0)
+        store.put_with_ttl(context, "leader", b"bob", "9ms", if_version=0)
     assert (store.expires_at("leader"), store.expires_at("other")) == (10_000, None)
-    assert not store.set_ttl(context, "other", 1)
+    assert not store.set_ttl(context, "other", "1ms")
 
 
 @pytest.mark.medium
 def test_the_ready_made_machines_keep_their_timers_apart_and_in_snapshots() -> None:
     commands = [
-        encode_call(All.put_with_ttl, "1", b"", 3),
-        encode_call(All.put_with_ttl, "0", b"", 9),
-        encode_call(All.enqueue_later, b"", 1),
-        encode_call(All.acquire, "1", "ann", 3),
-        encode_call(All.claim, 3),
+        encode_call(All.put_with_ttl, "1", b"", "3ms"),
+        encode_call(All.put_with_ttl, "0", b"", "9ms"),
+        encode_call(All.enqueue_later, b"", "1ms"),
+        encode_call(All.acquire, "1", "ann", "3ms"),
+        encode_call(All.claim, "3ms"),
     ]
     left: list[tuple[int, ...]] = []
     check_machine(
@@ -124,18 +128,18 @@ def test_the_ready_made_machines_keep_their_timers_apart_and_in_snapshots() -> N
 def test_before_all_members_have_timers_none_is_set_and_what_needs_one_changes_nothing() -> None:
     log, applier = Log(), Applier(All, versions=Versions(HAS_TIMERS - 1))
     usual = [
-        encode_call(All.acquire, "job", "ann", 1),
+        encode_call(All.acquire, "job", "ann", "1ms"),
         encode_call(All.enqueue, b""),
-        encode_call(All.claim, 9),
+        encode_call(All.claim, "9ms"),
     ]
     results = applier.apply(log.entry(*map(sessionless, [*usual, encode_call(All.put, "key", b"")])))
     assert ({result.kind for result in results}, len(applier.timers)) == ({Kind.OK}, 0)
     before = list(applier.machine.write(applier.machine.capture()))
     new = [
-        encode_call(All.put_with_ttl, "other", b"", 1),
-        encode_call(All.set_ttl, "key", 1),
-        encode_call(All.enqueue_later, b"", 1),
-        encode_call(All.put_back_later, 1, 1),
+        encode_call(All.put_with_ttl, "other", b"", "1ms"),
+        encode_call(All.set_ttl, "key", "1ms"),
+        encode_call(All.enqueue_later, b"", "1ms"),
+        encode_call(All.put_back_later, 1, "1ms"),
     ]
     assert {result.kind for result in applier.apply(log.entry(*map(sessionless, new)))} == {Kind.FAULT}
     assert list(applier.machine.write(applier.machine.capture())) == before

@@ -1,6 +1,7 @@
 """Locks beside a simple model of them, with sessions, and on a simulated cluster."""
 
 import contextlib
+from datetime import timedelta
 from functools import partial
 from random import Random
 from typing import Any
@@ -161,11 +162,11 @@ def at(milliseconds: float, session: int = 0) -> Context:
 
 def test_expired_leases_and_stale_tokens_are_refused() -> None:
     locks = Locks()
-    locks.acquire(at(0), "l", "ann", 10)
+    locks.acquire(at(0), "l", "ann", "10ms")
     locks.use("l", 1, b"ann")
     with pytest.raises(NotHeld):
-        locks.renew(at(10), "l", 1, 10)
-    assert locks.acquire(at(10), "l", "bob", 10) == Lease("bob", 2, 20_000)
+        locks.renew(at(10), "l", 1, "10ms")
+    assert locks.acquire(at(10), "l", "bob", "10ms") == Lease("bob", 2, 20_000)
     locks.use("l", 1, b"nobody was there yet")
     locks.use("l", 2, b"bob")
     with pytest.raises(StaleToken) as raised:
@@ -180,21 +181,23 @@ def test_the_queue_of_a_lock_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(lock, "MAX_WAITING", 2)
     locks = Locks()
     for holder in ("a", "b", "c"):
-        locks.acquire(at(0), "l", holder, 10, wait=True)
+        locks.acquire(at(0), "l", holder, "10ms", wait=True)
     with pytest.raises(Crowded):
-        locks.acquire(at(1), "l", "d", 10, wait=True)
+        locks.acquire(at(1), "l", "d", "10ms", wait=True)
     assert locks.leave(at(1), "l", "b")
     assert not locks.leave(at(1), "l", "b")
-    assert locks.acquire(at(1), "l", "d", 10, wait=True) is None
+    assert locks.acquire(at(1), "l", "d", "10ms", wait=True) is None
 
 
 def test_a_bound_lock_is_released_when_its_session_ends() -> None:
     locks = Locks()
-    first = locks.acquire(at(0, 7), "l", "ann", lock.MAX_TTL, bound=True)
+    first = locks.acquire(at(0, 7), "l", "ann", timedelta(milliseconds=lock.MAX_TTL), bound=True)
     assert (first.token, first.session) == (1, 7)
-    locks.acquire(at(1, 7), "m", "ann", lock.MAX_TTL)  # of the same session, and not bound to it
+    locks.acquire(
+        at(1, 7), "m", "ann", timedelta(milliseconds=lock.MAX_TTL)
+    )  # of the same session, and not bound to it
     for holder, session in (("bob", 8), ("eve", 9), ("dan", 8)):
-        assert locks.acquire(at(2, session), "l", holder, 10, wait=True, bound=True) is None
+        assert locks.acquire(at(2, session), "l", holder, "10ms", wait=True, bound=True) is None
     locks.session_ended(8, at(3))
     assert [each.holder for each in locks.look("l").waiting] == ["eve"]
     locks.session_ended(7, at(4))
@@ -208,10 +211,10 @@ def test_a_bound_lock_is_released_when_its_session_ends() -> None:
 def test_acquiring_again_binds_a_lock_to_the_new_session() -> None:
     """A client whose session ended asks again under a new one, and the old one's end is nothing to it any more."""
     locks = Locks()
-    locks.acquire(at(0, 7), "l", "ann", 10_000, bound=True)
-    locks.acquire(at(1, 8), "l", "ann", 10_000, bound=True)
+    locks.acquire(at(0, 7), "l", "ann", "10s", bound=True)
+    locks.acquire(at(1, 8), "l", "ann", "10s", bound=True)
     locks.session_ended(7, at(2))
-    assert locks.renew(at(3, 8), "l", 1, 10_000).session == 8
+    assert locks.renew(at(3, 8), "l", 1, "10s").session == 8
     locks.session_ended(8, at(4))
     assert (locks.locks, locks.sessions) == ({}, {})
 
@@ -219,7 +222,7 @@ def test_acquiring_again_binds_a_lock_to_the_new_session() -> None:
 def test_a_bound_lock_needs_a_session() -> None:
     locks = Locks()
     with pytest.raises(NoSession):
-        locks.acquire(at(0), "l", "ann", 10, bound=True)
+        locks.acquire(at(0), "l", "ann", "10ms", bound=True)
     assert locks.locks == {}
 
 
@@ -232,7 +235,9 @@ def test_the_session_index_matches_the_locks(seed: int) -> None:
             case 0 | 1:
                 with contextlib.suppress(Held):
                     holder = random.choice(HOLDERS)
-                    locks.acquire(at(time, session), name, holder, 20, wait=True, bound=random.random() < 0.7)
+                    locks.acquire(
+                        at(time, session), name, holder, "20ms", wait=True, bound=random.random() < 0.7
+                    )
             case 2:
                 with contextlib.suppress(NotHeld):
                     locks.release(at(time), name, max(1, locks.issued))
@@ -271,7 +276,11 @@ def test_locks_of_an_ended_session_are_free_before_they_are_removed(
     names, sessions, pending = "abcdefgh", [1, 2, 3, 4, 5], 0
     for time in range(600):
         name, session, holder = random.choice(names), random.choice(sessions), random.choice(HOLDERS)
-        context, ttl, bound = at(time, session), random.choice((3, 40, 400)), random.random() < 0.8
+        context, ttl, bound = (
+            at(time, session),
+            random.choice(("3ms", "40ms", "400ms")),
+            random.random() < 0.8,
+        )
         calls = {
             "acquire": (name, f"{holder}{session}", ttl, random.random() < 0.8, bound),
             "release": (name, max(1, locks.issued - random.randrange(6))),
@@ -304,11 +313,11 @@ def test_locks_of_an_ended_session_are_free_before_they_are_removed(
 def test_expired_leases_of_unused_locks_are_removed() -> None:
     locks = Locks()
     for number in range(5_000):
-        locks.acquire(at(number), f"used once {number}", "ann", 10)
-        locks.acquire(at(number), f"used once {number}", "bob", 10, wait=True)
-    locks.acquire(at(5_000), "kept", "ann", 100_000)
+        locks.acquire(at(number), f"used once {number}", "ann", "10ms")
+        locks.acquire(at(number), f"used once {number}", "bob", "10ms", wait=True)
+    locks.acquire(at(5_000), "kept", "ann", "100s")
     for number in range(5_000):
-        locks.acquire(at(5_001 + number), f"more {number}", "ann", 10)
+        locks.acquire(at(5_001 + number), f"more {number}", "ann", "10ms")
     assert len(locks.locks) < 1_100
     assert locks._queued.keys() <= locks.locks.keys()
     assert locks.look("kept").lease is not None
@@ -332,12 +341,12 @@ def test_before_level_4_locks_keep_the_state_of_earlier_releases() -> None:
 async def use_lock(client: SimulatedClient, random: Random, ttl: int, wait: bool) -> None:
     """Take the lock, use what it guards, give the lock back; ask again where nobody knows whether it happened."""
     with client.operation("acquire") as operation:
-        lease = await client.call(Locks.acquire, "l", client.name, ttl, wait)
+        lease = await client.call(Locks.acquire, "l", client.name, timedelta(milliseconds=ttl), wait)
         for _ in range(50):
             if lease is not None:
                 break
             await client.sleep(0.1)
-            lease = await client.call(Locks.acquire, "l", client.name, ttl, wait)
+            lease = await client.call(Locks.acquire, "l", client.name, timedelta(milliseconds=ttl), wait)
         operation.answer(None if lease is None else lease.token)
     if lease is None:
         return
@@ -378,17 +387,17 @@ def test_events_tell_a_waiter_of_its_turn_and_watchers_of_a_holder_that_knows() 
         return emitted, holding.lease and holding.lease.holder, holding.waiting
 
     changed = lock.HolderChanged("a")
-    token = locks.acquire(context, "a", "ann", 1000).token
+    token = locks.acquire(context, "a", "ann", "1s").token
     assert changes() == ([changed], "ann", 0)
-    locks.renew(context, "a", token, 1000)
-    locks.acquire(context, "a", "bob", 1000, wait=True)
-    locks.acquire(context, "a", "eve", 1000, wait=True)
+    locks.renew(context, "a", token, "1s")
+    locks.acquire(context, "a", "bob", "1s", wait=True)
+    locks.acquire(context, "a", "eve", "1s", wait=True)
     assert changes() == ([], "ann", 2)
     locks.release(context, "a", token)
     assert changes() == ([changed, lock.Offered("a", "bob")], None, 2)
     locks.leave(context, "a", "bob")
     assert changes() == ([lock.Offered("a", "eve")], None, 1)
-    token = locks.acquire(context, "a", "eve", 1000).token
+    token = locks.acquire(context, "a", "eve", "1s").token
     assert changes() == ([changed], "eve", 0)
     locks.release(context, "a", token)
     assert changes() == ([changed], None, 0)

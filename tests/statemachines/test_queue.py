@@ -1,5 +1,6 @@
 """The queue beside a simple model, its bounds, and its claims on a simulated cluster."""
 
+from datetime import timedelta
 from functools import partial
 from random import Random
 from typing import Any
@@ -148,7 +149,7 @@ def test_a_full_queue_refuses_and_changes_nothing(monkeypatch: pytest.MonkeyPatc
     assert machine.enqueue(b"") == 1
     with pytest.raises(Full):
         machine.enqueue(b"")
-    machine.claim(at(0), 1)
+    machine.claim(at(0), "1ms")
     with pytest.raises(Full):
         machine.enqueue(b"")
     assert machine.dequeue(at(1)) == Item(1, b"")
@@ -162,7 +163,7 @@ def test_many_expired_claims_are_put_back_in_parts() -> None:
         machine.enqueue(b"")
     last = None
     for _ in range(count):
-        last = machine.claim(at(0), 10)
+        last = machine.claim(at(0), "10ms")
     assert machine.claimed() == count
     assert machine.dequeue(at(10)) == Item(1, b"")
     assert machine.claimed() == 0
@@ -178,9 +179,9 @@ def test_many_expired_claims_are_put_back_in_parts() -> None:
 def test_extending_a_claim_does_not_grow_the_expiry_heap() -> None:
     machine = Queue()
     machine.enqueue(b"")
-    claim = machine.claim(at(0), queue.MAX_TTL)
+    claim = machine.claim(at(0), timedelta(milliseconds=queue.MAX_TTL))
     for time in range(1000):
-        machine.extend(at(time), claim.claim, queue.MAX_TTL)
+        machine.extend(at(time), claim.claim, timedelta(milliseconds=queue.MAX_TTL))
     assert len(machine._expiries) <= 66
     assert machine.dequeue(at(999 + queue.MAX_TTL)) == Item(1, b"")
 
@@ -189,7 +190,7 @@ def test_large_values_are_snapshotted_in_chunks() -> None:
     machine = Queue()
     for number in range(10):
         machine.enqueue(bytes([number]) * 100_000)
-    machine.claim(at(0), 10)
+    machine.claim(at(0), "10ms")
     view = machine.capture()
     machine.dequeue(at(0))
     chunks = list(machine.write(view))
@@ -226,7 +227,7 @@ def test_claims_deliver_at_least_once_on_a_simulated_cluster() -> None:
             await enqueue(client, random)
             return
         with client.operation("dequeue") as operation:
-            claim = await client.call(Queue.claim, 300)
+            claim = await client.call(Queue.claim, "300ms")
             operation.answer(None if claim is None else claim.value)
         if claim is not None:
             await client.sleep(random.random() * 0.4)

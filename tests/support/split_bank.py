@@ -1,5 +1,6 @@
 """A class with one method for each mistake that only a split reveals."""
 
+from datetime import timedelta
 from typing import Annotated
 
 from raftlog import ByKey, Context, Copied, Machine, command, query, shard_of_key
@@ -32,7 +33,7 @@ class Bank(Machine):
 
     @command(shard_by="user")
     def give_later(self, context: Context, user: str, friend: str) -> None:
-        context.call_after(1_000_000, self.give, user, friend, 1)
+        context.call_after(timedelta(seconds=1), self.give, user, friend, 1)
 
     @command(shard_by="user")
     def ban(self, user: str, others: list[str]) -> None:

@@ -1,5 +1,6 @@
 """A class whose commands can store the rows of other shards."""
 
+from datetime import timedelta
 from typing import Annotated
 
 from raftlog import ByKey, Context, Machine, Table, command, query
@@ -22,7 +23,7 @@ class UnmarkedPoints(Machine):
 
     @command(shard_by="user")
     def give_later(self, context: Context, user: str, friend: str) -> None:
-        context.call_after(5_000_000, self.give, user, friend)
+        context.call_after(timedelta(seconds=5), self.give, user, friend)
 
     @command(shard_by="user")
     def wrap(self, user: str, friend: str) -> None:

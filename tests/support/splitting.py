@@ -1,6 +1,7 @@
 """`Visits`, and the steps of a split in a `SimulatedCluster`."""
 
 import asyncio
+from datetime import timedelta
 from unittest.mock import patch
 
 from raftlog import Context, Machine, command, query, shard_of_key
@@ -33,7 +34,7 @@ class Visits(Machine):
 
     @command(shard_by="user")
     def add_later(self, context: Context, user: str, delay: int) -> None:
-        context.call_after(delay, self.add, user)
+        context.call_after(timedelta(microseconds=delay), self.add, user)
 
     @command(shard_by="user")
     def forget(self, user: str) -> None:

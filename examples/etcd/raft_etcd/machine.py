@@ -2,6 +2,7 @@
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, MutableMapping
+from datetime import timedelta
 from operator import attrgetter, eq, gt, lt, ne
 
 import msgspec
@@ -200,7 +201,7 @@ class Etcd(Machine):
         response = pb.LeaseResponse(header=self._header(), id=id)
         if (lease := self.leases.get(id)) is not None:
             lease.deadline = context.monotonic + lease.ttl * SECOND
-            context.call_after(lease.ttl * SECOND, self.revoke, id, name=f"lease {id}")
+            context.call_after(timedelta(seconds=lease.ttl), self.revoke, id, name=f"lease {id}")
             response.ttl = lease.ttl
         return response.SerializeToString()
 

@@ -1,5 +1,7 @@
 """The state machine that the simulator splits: a list of values for each key, in which every repetition shows."""
 
+from datetime import timedelta
+
 from jepsen_like.sim.machines.kv_v1 import DIVISION_ERRORS, raise_local_error
 from raftlog import Context, Event, Machine, command, query
 from raftlog.machine.division import Owns
@@ -37,7 +39,9 @@ class Journals(Machine, emits=[Appended]):
 
     @command(shard_by="key")
     def append_later(self, context: Context, key: str, value: str, delay: int) -> None:
-        context.call_after(delay, self.append_due, key, value, context.monotonic + delay)
+        context.call_after(
+            timedelta(microseconds=delay), self.append_due, key, value, context.monotonic + delay
+        )
 
     @command(shard_by="key")
     def append_due(self, context: Context, key: str, value: str, due: int) -> None:

@@ -93,7 +93,9 @@ class CallGenerator:
         call, last_problem = method.call, ""
         for _ in range(_ATTEMPTS):
             try:
-                body = call.encode(*call.rules.convert_input(call.shapes[0](*self._arguments(method))))
+                body = call.encode_decoded(
+                    *call.rules.convert_input(call.shapes[0](*self._arguments(method)))
+                )
             except CannotGenerate:
                 raise
             except (TypeError, ValueError) as error:  # a __post_init__ refuses the values, or changes them
@@ -137,9 +139,10 @@ class CallGenerator:
 
 
 def decode_call(machine: type[Machine], body: bytes) -> tuple[Method[..., ..., Any], tuple[Any, ...]]:
-    """Return the method and arguments of an encoded call, which must be valid for the state machine."""
+    """Return the method of a valid encoded call, and its arguments as a Python caller writes them."""
     method = machine.method_in(body)
     assert method is not None, f"{machine.__name__} has no method for {body!r}"
-    if method.call.forbidden_defaults:
-        return method, msgspec.structs.astuple(method.call.forbidden_defaults.decode(body))
-    return method, msgspec.structs.astuple(method.call.decode_any_name(body))
+    call = method.call
+    decode = call.forbidden_defaults.decode if call.forbidden_defaults else call.decode_any_name
+    arguments = msgspec.structs.astuple(decode(body))
+    return method, arguments if call.durations is None else call.durations.as_written(arguments)

@@ -72,7 +72,9 @@ class _EntryValues(ValueGenerator):
             if field.required or any(field.name == path[0] for path in paths)
         ]
         with suppress(*USER_ERRORS):
-            return call.encode(**{field.name: self.generate(field.type, field.name) for field in fields})
+            return call.encode_decoded(
+                **{field.name: self.generate(field.type, field.name) for field in fields}
+            )
         return None
 
     def generate(self, node: types.Type, name: str = "") -> Any:

@@ -177,7 +177,7 @@ def command(
     flags = ["--direct-port", "0"] if direct else []
     for flag, value in (("--election-timeout", election_timeout), ("--heartbeat", heartbeat)):
         if value is not None:
-            flags += [flag, str(value)]
+            flags += [flag, f"{value}ms"]
     split_first = None
     if shards or replicas:
         from raftlog.admin.splits import split_machine

@@ -239,16 +239,16 @@ def _load_config(ctx: click.Context, _: click.Parameter, path: Path | None) -> N
 @click.option(
     "--election-timeout",
     type=ELECTION_TIMEOUT,
-    default=1000,
+    default="1s",
     show_default=True,
-    help="Minimum milliseconds without a leader before a node campaigns.",
+    help="Minimum time without a leader before a node campaigns.",
 )
 @click.option(
     "--heartbeat",
     type=HEARTBEAT,
-    default=100,
+    default="100ms",
     show_default=True,
-    help="Milliseconds between heartbeats. An idle leader uses a quarter of the election timeout.",
+    help="Time between heartbeats. An idle leader uses a quarter of the election timeout.",
 )
 @click.option(
     "--thrifty/--no-thrifty",

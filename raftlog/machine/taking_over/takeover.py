@@ -343,7 +343,7 @@ class Takeover:
         except ValueError:
             decoded = call.forbidden_defaults.decode(body)
         try:
-            new = call.encode(*msgspec.structs.astuple(decoded))
+            new = call.encode_decoded(*msgspec.structs.astuple(decoded))
         except TypeError as error:
             self._losses.add_problem(f"a pending timer would get other arguments: {error}")
             return

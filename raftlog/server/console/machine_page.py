@@ -58,7 +58,7 @@ from raftlog.server.services.failures import CALL_FAILURES, FailureKind, classif
 from raftlog.util.text import describe_error
 
 Schema = Mapping[str, Any]
-FieldKind = Literal["text", "bytes", "number", "json"]
+FieldKind = Literal["text", "bytes", "duration", "number", "json"]
 _MAX_EXAMPLE_DEPTH = 4
 _EXAMPLES = {"string": "", "integer": 0, "number": 0.0, "boolean": False}
 _QUERY_SECONDS = 15.0
@@ -348,7 +348,7 @@ async def _run_for_view(
     *args: Any,
     **kwargs: Any,
 ) -> Any:
-    arguments = msgspec.structs.astuple(method.call.shapes[0](*args, **kwargs))
+    arguments = method.call.as_decoded(*args, **kwargs)
     return await dispatch(request, machine, CallOptions(seconds), method, arguments)
 
 
@@ -377,6 +377,8 @@ def _as_json(field: Field, text: str | None) -> bytes:
         return msgspec.json.encode(text if field.kind == "text" else text.encode())
     if text is None or (not text and field.may_be_null):
         return b"null"
+    if field.kind == "duration":
+        return msgspec.json.encode(text)
     try:
         return bytes(msgspec.json.decode(text, type=msgspec.Raw))
     except ValueError, RecursionError:
@@ -413,6 +415,8 @@ def _kind(schema: Schema) -> tuple[FieldKind, str]:
             return "json", "one of these"
         case {"type": "string", "contentEncoding": _}:
             return "bytes", "bytes, as text"
+        case {"x-duration": True} | {"format": "duration"}:
+            return "duration", "a duration, such as 10min"
         case {"type": "string"}:
             return "text", schema.get("format", "text")
         case {"type": "integer" | "number"}:
@@ -436,6 +440,8 @@ def _example(schema: Schema, schemas: Schema, depth: int) -> object:
             return first
         case {"anyOf": variants} | {"oneOf": variants}:
             return _example(min(variants, key=lambda variant: variant.get("type") == "null"), schemas, depth)
+        case {"x-duration": True}:
+            return "10min"
         case {"prefixItems": items}:
             return [_example(item, schemas, depth + 1) for item in items[: schema.get("minItems")]]
         case {"type": "array"}:

@@ -237,7 +237,7 @@ def request_of(
 ) -> Request:
     """Encode a call for the request's sender. Raises CallFailure."""
     try:
-        body = method.call.encode(*arguments)
+        body = method.call.encode_decoded(*arguments)
     except (
         TypeError,
         ValueError,

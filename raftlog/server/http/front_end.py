@@ -114,7 +114,7 @@ class FrontEndNode:
             raise HttpRefused(
                 501, f"this route needs {method.call.where}, which {machine.kind.name} has replaced"
             )
-        arguments = msgspec.structs.astuple(method.call.shapes[0](*args, **kwargs))
+        arguments = method.call.as_decoded(*args, **kwargs)
         try:
             check_unconverted(own.call, *arguments)
         except InvalidArgument as error:

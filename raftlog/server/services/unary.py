@@ -247,9 +247,11 @@ async def _body(
 
     def encode(content: bytes) -> bytes:
         if not request.HasField("json"):
-            return method.call.encode(*decode_arguments(method, content))
+            return method.call.encode_decoded(*decode_arguments(method, content))
         words = request.json.words
-        return method.call.encode(*(read_words(method, words) if words else read_arguments(method, content)))
+        return method.call.encode_decoded(
+            *(read_words(method, words) if words else read_arguments(method, content))
+        )
 
     text = request.json.arguments if request.HasField("json") else request.arguments_json
     # Words have no fields to remove, but their size decides whether a thread reads them.

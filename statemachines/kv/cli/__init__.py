@@ -15,7 +15,7 @@ import asyncio
 import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import contextmanager
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
@@ -145,7 +145,7 @@ def put(
         elif ttl is None:
             version = client.call(KeyValue.put, key, content)
         else:
-            version = client.call(KeyValue.put_with_ttl, key, content, milliseconds(ttl))
+            version = client.call(KeyValue.put_with_ttl, key, content, timedelta(seconds=ttl))
     raftlog.answer({"key": key, "version": version}, f"version {version}")
 
 
@@ -232,7 +232,9 @@ def cas(
             if if_value is not None:
                 version = client.call(KeyValue.compare_and_set, key, encoded(if_value), new)
             elif ttl is not None and new is not None:
-                version = client.call(KeyValue.put_with_ttl, key, new, milliseconds(ttl), if_version or 0)
+                version = client.call(
+                    KeyValue.put_with_ttl, key, new, timedelta(seconds=ttl), if_version or 0
+                )
             else:
                 version = client.call(KeyValue.set_if_version, key, if_version or 0, new)
     except Mismatch as mismatch:
@@ -329,7 +331,7 @@ def ttl_(raftlog: Invocation, key: str, time: float | None, remove: bool) -> Non
     ttl, lease, session = None if time is None else milliseconds(time), None, False
     with _connect(raftlog) as client:
         if ttl is not None or remove:
-            exists = client.call(KeyValue.set_ttl, key, ttl)
+            exists = client.call(KeyValue.set_ttl, key, None if time is None else timedelta(seconds=time))
         elif exists := (entry := client.call(KeyValue.get_entry, key)) is not None:
             assert entry is not None
             ttl, lease, session = entry.ttl, entry.lease, entry.session
@@ -353,7 +355,7 @@ def lease_() -> None:
 def grant(raftlog: Invocation, time: float) -> None:
     """Create a lease that ends unless it is renewed within TIME, and print its id."""
     with _connect(raftlog) as client:
-        lease = client.call(KeyValue.grant_lease, milliseconds(time))
+        lease = client.call(KeyValue.grant_lease, timedelta(seconds=time))
     raftlog.answer({"lease": lease, "ttl_ms": milliseconds(time)}, str(lease))
 
 

@@ -3,6 +3,7 @@
 import math
 import time
 from collections.abc import Callable, Mapping, Sequence
+from datetime import timedelta
 
 import click
 import msgspec
@@ -92,8 +93,10 @@ def retention(
                 _confirm_units(client.call_all_shards(KeyValue.store_usage), changes)
             for shard in client.shards(KeyValue):
                 kept = shard.call_all_shards(KeyValue.store_usage)[0].history
-                limits = HistoryLimits() if kept is None else kept.limits
-                shard.call_all_shards(KeyValue.keep_history, msgspec.structs.replace(limits, **changes))
+                limits = msgspec.structs.replace(HistoryLimits() if kept is None else kept.limits, **changes)
+                if limits.age is not None:
+                    limits = msgspec.structs.replace(limits, age=timedelta(milliseconds=limits.age))
+                shard.call_all_shards(KeyValue.keep_history, limits)
         _report(raftlog, client, _history_text)
 
 

@@ -8,6 +8,7 @@ import heapq
 import os
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from datetime import timedelta
 from itertools import groupby
 from operator import attrgetter
 from typing import BinaryIO, cast
@@ -269,7 +270,11 @@ class Import:
                 puts: dict[int, list[Put]] = {}
                 for record in batch:
                     puts.setdefault(shard_of_key(record.key, shards), []).append(
-                        Put(record.key, record.value, record.ttl)
+                        Put(
+                            record.key,
+                            record.value,
+                            None if record.ttl is None else timedelta(milliseconds=record.ttl),
+                        )
                     )
                 if rejected := _write_parts(client, list(puts.values())):
                     # A split may have spread a part over several shards. A single key fits every layout.
@@ -278,7 +283,9 @@ class Import:
             elif (record := batch[0]).ttl is None:  # the largest values fit only into these shorter commands
                 client.call(KeyValue.put, record.key, record.value)
             else:
-                client.call(KeyValue.put_with_ttl, record.key, record.value, record.ttl)
+                client.call(
+                    KeyValue.put_with_ttl, record.key, record.value, timedelta(milliseconds=record.ttl)
+                )
             self.written += len(batch)
             report(self.written)
 
@@ -356,4 +363,6 @@ def _write_parts(client: BlockingClient, parts: Sequence[list[Put]]) -> list[Put
 def _command_bytes(record: Record) -> int:
     if record.ttl is None:
         return len(encode_call(KeyValue.put, record.key, record.value))
-    return len(encode_call(KeyValue.put_with_ttl, record.key, record.value, record.ttl))
+    return len(
+        encode_call(KeyValue.put_with_ttl, record.key, record.value, timedelta(milliseconds=record.ttl))
+    )

@@ -6,9 +6,10 @@ is, so that JSON and Windows paths stay whole. The parsers raise `ValueError` wi
 
 import json
 import re
+from datetime import timedelta
 
 from raftlog import parse_duration
-from statemachines.cli_arguments import checked_key, encoded, milliseconds
+from statemachines.cli_arguments import checked_key, encoded
 from statemachines.kv import (
     MAX_TTL,
     Condition,
@@ -58,7 +59,7 @@ def parse_operation(line: str) -> Operation:
         case "put", key, value, "--ttl", time:
             if not 0.001 <= (seconds := parse_duration(time)) <= MAX_TTL / 1000:
                 raise ValueError(f"{line!r}: a TTL must be between 1 millisecond and 10 years")
-            return Put(checked_key(key), encoded(value), ttl=milliseconds(seconds))
+            return Put(checked_key(key), encoded(value), ttl=timedelta(seconds=seconds))
         case "put", key, value, "--lease", lease:
             return Put(checked_key(key), encoded(value), lease=_integer(lease, line))
         case ("del" | "delete", "--prefix", prefix) | ("del" | "delete", prefix, "--prefix"):

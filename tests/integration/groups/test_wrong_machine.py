@@ -82,7 +82,7 @@ async def test_lock_of_a_removed_machine_is_lost_although_a_new_one_has_its_name
         old = await block.enter_async_context(held(client, "a", ttl=60, interrupt=False))
         await remove_machine(world, "locks")
         await add_machine(world, "locks", Locks)
-        new = await client.call(Locks.acquire, "a", "another", 60_000)
+        new = await client.call(Locks.acquire, "a", "another", "1min")
         assert new.token > old.token
         await until(lambda: old.lost)
         with suppress(LockLost):

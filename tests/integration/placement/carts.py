@@ -1,5 +1,7 @@
 """`Carts`, a sharded state machine with events."""
 
+from datetime import timedelta
+
 from raftlog import Context, Event, Machine, MachineError, command, query, shard_of_key
 
 USERS = [f"user{number}" for number in range(12)]
@@ -29,7 +31,7 @@ class Carts(Machine, emits=[Added]):
 
     @command(shard_by="user")
     def add_later(self, context: Context, user: str, receiver: str) -> None:
-        context.call_after(1000, self.add, receiver)
+        context.call_after(timedelta(milliseconds=1), self.add, receiver)
 
     @command(errors=[Empty])
     def clear(self) -> None:

@@ -78,14 +78,14 @@ def write_as_owner(client, name, token, careful):
             return client.call(Locks.use, name, token, b"mine")
         except CallFailed as error:
             if careful and isinstance(error, SessionLost):
-                token = client.call(Locks.acquire, name, "me", 600_000, bound=True).token
+                token = client.call(Locks.acquire, name, "me", "10min", bound=True).token
 
 
 def test_a_lost_session_is_not_just_retried(app, other, name, careful):
     with app.client(session_ttl=2) as client:
-        lease = client.call(Locks.acquire, name, "me", 600_000, bound=True)
+        lease = client.call(Locks.acquire, name, "me", "10min", bound=True)
         app.expire_sessions()
-        other.call(Locks.acquire, name, "successor", 600_000)
+        other.call(Locks.acquire, name, "successor", "10min")
         with suppress(Held):
             write_as_owner(client, name, lease.token, careful)
     expect(other.call(Locks.resource, name), None)

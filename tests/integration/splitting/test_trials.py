@@ -4,6 +4,7 @@ import asyncio
 import json
 import weakref
 from contextlib import suppress
+from datetime import timedelta
 from typing import Annotated, ClassVar
 from unittest.mock import patch
 
@@ -208,7 +209,7 @@ class Indexed(KeyValue):
 
     @command(shard_by="key")
     def arm(self, context: Context, key: str, other: str) -> None:
-        context.call_after(10**9, self.delete, other, name=f"alarm {other}")
+        context.call_after(timedelta(seconds=1000), self.delete, other, name=f"alarm {other}")
 
     @command(shard_by="key")
     def disarm(self, context: Context, key: str, other: str) -> None:

@@ -60,7 +60,7 @@ async def test_on_real_nodes(async_raft_cluster):
 @pytest.mark.raft_cluster(nodes=1)
 def test_a_ttl_ends_also_after_a_split(raft_cluster):
     with raft_cluster.client(deadline=60) as client:
-        client.call(KeyValue.put_with_ttl, "k", b"v", 3_600_000)
+        client.call(KeyValue.put_with_ttl, "k", b"v", "1h")
         raft_cluster.advance_time("30min")
         raft_cluster.split(2)
         assert client.call(KeyValue.get, "k") is not None

@@ -1,6 +1,7 @@
 """`simulate(split_to=...)` and `cluster.split`: the checks continue across a split."""
 
 import asyncio
+from datetime import timedelta
 from typing import Annotated
 
 import pytest
@@ -39,7 +40,7 @@ class Visits(Machine):
 
     @command(shard_by="user")
     def add_later(self, context: Context, user: str) -> int:
-        context.call_after(3_000_000, self.add, user)
+        context.call_after(timedelta(seconds=3), self.add, user)
         return context.random.getrandbits(32)  # a replay in another group would get another number
 
     @query(merge=lambda call, totals: sum(totals))

@@ -44,7 +44,7 @@ class Shop(Machine):
 
     @command
     def add_later(self, context: Context, count: int) -> None:
-        context.call_at(context.log_time + 1000, Shop.add, "late", count)
+        context.call_at(context.now + timedelta(milliseconds=1), Shop.add, "late", count)
 
     @query
     def left(self) -> int:

@@ -1,6 +1,7 @@
 """`check_machine` and `check_upgrade` run a class's timers, and find mistakes that only these show."""
 
 import os
+from datetime import timedelta
 
 import pytest
 
@@ -33,7 +34,7 @@ def test_a_mistake_in_the_command_of_a_timer_is_found() -> None:
 
         @command
         def begin(self, context: Context) -> None:
-            context.call_after(SECOND, self.stamp)
+            context.call_after(timedelta(microseconds=SECOND), self.stamp)
 
         @command
         def stamp(self) -> None:

@@ -1,5 +1,6 @@
 """The dry run of a split finds wrong divisions, and accepts unusual correct ones."""
 
+from datetime import timedelta
 from typing import Annotated
 
 import msgspec
@@ -50,7 +51,7 @@ class Shop(Machine):
     @command
     def discount(self, context: Context, product: str) -> None:
         self.prices[product] = 0.07
-        context.call_after(10**9, self.end_discounts)
+        context.call_after(timedelta(seconds=1000), self.end_discounts)
 
     @command
     def end_discounts(self) -> None:

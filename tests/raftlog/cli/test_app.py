@@ -73,11 +73,11 @@ def test_a_broken_command_of_another_package_breaks_only_itself(
 @pytest.mark.real
 def test_a_node_takes_its_settings_from_a_file_and_flags_override_it(tmp_path: Path) -> None:
     (tmp_path / "node.toml").write_text(
-        'name = "from-file"\nmachine = "statemachines.counter:Counter"\nelection-timeout = 50\nheartbeat = 10\n'
+        'name = "from-file"\nmachine = "statemachines.counter:Counter"\nelection-timeout = "50ms"\nheartbeat = "10ms"\n'
         "insecure = false\n"
     )
     with serving_node(
-        tmp_path / "n1", "--config", str(tmp_path / "node.toml"), "--heartbeat", "5"
+        tmp_path / "n1", "--config", str(tmp_path / "node.toml"), "--heartbeat", "5ms"
     ) as address:
         assert raftlog("init", address).code == 0
         assert "is initialised already; nothing was changed" in raftlog("init", address).out

@@ -38,7 +38,8 @@ DAMAGED, FAILED, USAGE, UNREACHABLE = 5, 1, 2, 4
         ("serve --data-dir D --machine statemachines.kv:Absent", USAGE, "has no 'Absent'; it has: KeyValue"),
         ("serve --data-dir D --machine absent.module:Store", USAGE, "there is no module 'absent'"),
         ("serve --data-dir D --tls-cert c.pem --tls-key k.pem", USAGE, "give --tls-ca too"),
-        ("serve --data-dir D --election-timeout 50", USAGE, "at most a third of the election timeout"),
+        ("serve --data-dir D --election-timeout 50ms", USAGE, "at most a third of the election timeout"),
+        ("serve --data-dir D --election-timeout 500", USAGE, "500 has no unit: write 500ms"),
         ("serve --data-dir D --name a/b", USAGE, "the name 'a/b' is not usable"),
         (
             "serve --data-dir D --keep-bytes lots",
@@ -119,6 +120,7 @@ def test_a_mistaken_command_line_is_refused_in_one_sentence(
         ("insecure = 'yes'", "insecure is true or false, not 'yes'"),
         ("listen = ['a']", "listen takes one string or number"),
         ("listen = 'here'", "'here' is not a valid address"),
+        ("heartbeat = 50", "50 has no unit: write 50ms"),
         ("heartbeat = 'soon'", "'soon' is not a duration"),
         ("config = 'other.toml'", "has the unknown setting 'config'"),
         ("= 3", "is not valid TOML"),

@@ -1,5 +1,6 @@
 """The programs in docs/client.md and docs/guarantees.md run as they are printed."""
 
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -59,7 +60,7 @@ def test_a_lock_can_be_bound_to_the_session(monkeypatch: pytest.MonkeyPatch) -> 
     cluster = FakeCluster("a:1", machine=Locks())
     monkeypatch.setattr("raftlog.client.client._default_dialer", lambda tls, is_local: cluster)
     with BlockingClient(["a:1"], session_ttl=10) as client:
-        lease = client.call(Locks.acquire, "leader", "host-7", MAX_TTL, bound=True)
+        lease = client.call(Locks.acquire, "leader", "host-7", timedelta(milliseconds=MAX_TTL), bound=True)
         client.call(Locks.use, "leader", lease.token, b"what the lock protects")
     assert lease.session != 0
     resource = cluster.log.machine.resource("leader")

@@ -72,10 +72,10 @@ class Renamed(KeyValue):
 
 
 CALLS = [
-    encode_call(Locks.acquire, "job", "ann", 5000),
+    encode_call(Locks.acquire, "job", "ann", "5s"),
     encode_call(Queue.enqueue, b"one"),
     encode_call(Queue.enqueue, b"two"),
-    encode_call(Queue.claim, 5000),
+    encode_call(Queue.claim, "5s"),
     encode_call(KeyValue.put, "currency", b"EUR"),
     encode_call(Shop.order, "tea"),
 ]
@@ -232,7 +232,7 @@ def test_session_ended_is_called_on_every_base() -> None:
 
     both, context = Both(), Context(session=7, log_time=1)
     both.enter(context)
-    both.acquire(context, "job", "ann", 5000, bound=True)
+    both.acquire(context, "job", "ann", "5s", bound=True)
     both.session_ended(7, context)
     assert (both.here, both.locks) == ({}, {})
 

@@ -19,7 +19,7 @@ from tests.support.varied import Store
         (KeyValue.put, [b"k", b"value=key=1"], ("k", b"key=1")),
         (KeyValue.put, [b"k", b""], ("k", b"")),
         (KeyValue.compare_and_set, [b"k", b"null", b"12"], ("k", None, b"12")),
-        (KeyValue.put_with_ttl, [b"k", b"v", b"if-version=3", b"500"], ("k", b"v", 500, 3)),
+        (KeyValue.put_with_ttl, [b"k", b"v", b"if-version=3", b"500ms"], ("k", b"v", 500, 3)),
         (KeyValue.scan, [b"limit=5"], ("", None, 5)),
         (Store.add, [b"-3"], (-3,)),
         (Store.weigh, [b'{"a": 1}'], ({"a": 1},)),

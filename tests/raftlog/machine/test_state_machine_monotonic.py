@@ -55,7 +55,7 @@ def test_a_lease_outlives_a_jump_of_log_time_between_leaders() -> None:
     log, applier = Log(), Applier(Locks)
 
     def ask(name: str, *, after: int, term: int) -> object:
-        body = encode_call(Locks.acquire, "reports", name, 3_600_000)
+        body = encode_call(Locks.acquire, "reports", name, "1h")
         [result] = applier.apply(log.entry(sessionless(body), step=after, term=term))
         return Locks.acquire.call.decode_result(result.body) if not result.kind else result.body
 

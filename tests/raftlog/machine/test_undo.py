@@ -1,5 +1,6 @@
 """A replay without one command keeps the ids of all other commands."""
 
+from datetime import timedelta
 from random import Random
 
 import pytest
@@ -42,13 +43,13 @@ def test_undoing_any_write_keeps_the_versions_of_other_keys(seed: int) -> None:
         key, value = f"x{random.randrange(3)}", b"%d" % step
         writes = [
             (KeyValue.put, key, value),
-            (KeyValue.put_with_ttl, key, value, 1),
+            (KeyValue.put_with_ttl, key, value, "1ms"),
             (KeyValue.set_if_version, key, 0, value),
             (KeyValue.delete, key),
             (KeyValue.increment, key),
             (KeyValue.delete_prefix, "x"),
             (KeyValue.put_many, [Put(f"x{n}", value) for n in range(4)]),
-            (KeyValue.grant_lease, 1),
+            (KeyValue.grant_lease, "1ms"),
         ]
         store.call(*random.choice(writes))
         mistakes.append(len(store.log.entries))
@@ -74,11 +75,11 @@ def test_undoing_any_write_keeps_the_versions_of_other_keys(seed: int) -> None:
 @pytest.mark.parametrize("is_contended", [False, True])
 def test_other_locks_keep_their_tokens(is_contended: bool) -> None:
     locks = Replica(Locks)
-    locks.call(Locks.acquire, "a", "mistake", 1000)
+    locks.call(Locks.acquire, "a", "mistake", "1s")
     if is_contended:
-        locks.call(Locks.acquire, "a", "rejected", 1000)
-    locks.call(Locks.acquire, "b", "ada", 1000)
-    locks.call(Locks.acquire, "b", "bob", 1000, True)
+        locks.call(Locks.acquire, "a", "rejected", "1s")
+    locks.call(Locks.acquire, "b", "ada", "1s")
+    locks.call(Locks.acquire, "b", "bob", "1s", True)
     locks.call(Locks.release, "b", 2)
     lease = without(locks, 1).look("b").lease
     assert (lease.holder, lease.token) == ("bob", 3)
@@ -91,7 +92,7 @@ def test_a_queue_loses_no_item_that_nobody_has_received(undone: int, left: list[
         queue.call(Queue.enqueue, b"%d" % number)
     queue.call(Queue.dequeue)
     for claim in (1, 2):
-        queue.call(Queue.claim, 1)
+        queue.call(Queue.claim, "1ms")
         queue.call(Queue.done, claim)
         queue.pass_time(2000)
     items = without(queue, undone).first_items()
@@ -103,7 +104,7 @@ class Alarms(Machine):
 
     @command
     def set(self, context: Context, delay: int, text: str) -> None:
-        context.call_after(delay, Alarms.ring, text)
+        context.call_after(timedelta(microseconds=delay), Alarms.ring, text)
 
     @command
     def ring(self, text: str) -> None:

@@ -1,5 +1,7 @@
 """`Alarms`, a machine for tests of timers: it records when each one has run."""
 
+from datetime import UTC, datetime, timedelta
+
 from raftlog import Context, Event, Machine, MachineError, command, query
 
 
@@ -21,16 +23,17 @@ class Alarms(Machine, emits=[Rang]):
 
     @command
     def set(self, context: Context, name: str, delay: int) -> None:
-        context.call_after(delay, self.ring, name, name=name)
+        context.call_after(timedelta(microseconds=delay), self.ring, name, name=name)
 
     @command
     def set_for(self, context: Context, name: str, delay: int, trust_clock: bool = False) -> None:
-        context.call_at(context.log_time + delay, Alarms.ring, name, name=name, trust_clock=trust_clock)
+        date = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=context.log_time + delay)
+        context.call_at(date, Alarms.ring, name, name=name, trust_clock=trust_clock)
 
     @command
     def set_many(self, context: Context, count: int, delay: int) -> None:
         for number in range(count):
-            context.call_after(delay, Alarms.ring, str(number))
+            context.call_after(timedelta(microseconds=delay), Alarms.ring, str(number))
 
     @command
     def cancel(self, context: Context, name: str) -> bool:
@@ -62,4 +65,4 @@ class Shuffled(Alarms):
     @command
     def set_all(self, context: Context, names: list[str]) -> None:
         for name in set(names):
-            context.call_after(3_600_000_000, Alarms.ring, name)
+            context.call_after(timedelta(hours=1), Alarms.ring, name)

@@ -34,7 +34,7 @@ class Points(Machine):
 
     @command
     def add_later(self, context: Context) -> None:
-        context.call_at(context.log_time + 1000, Points.add, 1)
+        context.call_after(timedelta(milliseconds=1), Points.add, 1)
 
     @command
     def add_bonus(self) -> None:

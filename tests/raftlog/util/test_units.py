@@ -80,9 +80,12 @@ def test_what_we_print_parses_back() -> None:
         assert parse_size(format_size(number)) == pytest.approx(number, rel=0.05)
 
 
-def test_a_bare_number_keeps_the_unit_of_its_flag() -> None:
+def test_a_bare_number_keeps_the_unit_of_its_flag_unless_that_is_milliseconds() -> None:
     milliseconds, days = WholeDuration("milliseconds", 1), WholeDuration("days", 1)
-    assert [milliseconds(each) for each in ("250", 250, "0.25s")] == [250] * 3
+    assert [milliseconds(each) for each in ("250ms", "0.25s")] == [250] * 2
+    for bare in ("250", 250):
+        with pytest.raises(click.BadParameter, match="write 250ms"):
+            milliseconds(bare)
     assert [days(each) for each in ("14", "2w")] == [14, 14]
     for text in ("36h", "inf", "0"):
         with pytest.raises(click.BadParameter):

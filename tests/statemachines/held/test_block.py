@@ -134,7 +134,7 @@ async def test_a_suspended_machine_loses_the_lock_though_its_timers_stood_still(
 async def test_the_lock_outlasts_leaders_and_sessions(world: SimulatedCluster) -> None:
     async with client_of(world, "ann", session_ttl=1) as ann, client_of(world, "bob", session_ttl=1) as bob:
         async with held(ann, "a") as lock:
-            await ann.call(Locks.acquire, "other", "ann", 600_000, bound=True)
+            await ann.call(Locks.acquire, "other", "ann", "10min", bound=True)
             waiter = asyncio.create_task(enter(bob))
             for _ in range(2):
                 await asyncio.sleep(4)
@@ -189,7 +189,7 @@ async def test_cancelling_at_any_moment_leaves_nothing_behind(
     async with client_of(world, "ann") as ann:
         await enter(ann)
         for step in range(200):
-            other = await ann.call(Locks.acquire, "a", "other", 9_000) if contended else None
+            other = await ann.call(Locks.acquire, "a", "other", "9s") if contended else None
             entered = asyncio.Event()
 
             async def hold(entered: asyncio.Event = entered) -> None:
@@ -239,11 +239,11 @@ async def test_a_late_request_to_wait_does_not_shorten_the_lease(world: Simulate
         return await call()
 
     async with client_of(world, "ann") as ann:
-        await ann.call(Locks.acquire, "a", "other", 200)
+        await ann.call(Locks.acquire, "a", "other", "200ms")
         async with held(Tampered(ann, delay), "a", ttl=60) as lock:
             await late[0]()
             await asyncio.sleep(5)
-            assert (await ann.call(Locks.renew, "a", lock.token, 60_000)).token == lock.token
+            assert (await ann.call(Locks.renew, "a", lock.token, "1min")).token == lock.token
 
 
 @locks_test
@@ -276,7 +276,7 @@ async def test_a_dead_waiter_delays_the_next_by_seconds_and_is_never_the_leader(
 @locks_test
 async def test_without_events_waiters_poll(world: SimulatedCluster) -> None:
     async with client_of(world, "ann") as ann:
-        await ann.call(Locks.acquire, "a", "other", 3_000)
+        await ann.call(Locks.acquire, "a", "other", "3s")
         began = now()
         assert (await enter(ann.options(deadline=2)))[1] - began < 3.6
 

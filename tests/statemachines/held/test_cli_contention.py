@@ -80,7 +80,7 @@ def compete(contest: Contest, rounds: int, pause: float) -> list[float]:
 @pytest.mark.real
 @pytest.mark.linux
 def test_only_a_command_that_was_stopped_outlives_its_lease(tmp_path: Path) -> None:
-    with contest_in(tmp_path, ttl=5, node_flags=("--election-timeout", "3000")) as contest:
+    with contest_in(tmp_path, ttl=5, node_flags=("--election-timeout", "3s")) as contest:
         compete(contest, rounds=1, pause=0)
 
 

@@ -282,7 +282,7 @@ def test_a_command_line_of_flock_with_c_works(shell: str, node: str, tmp_path: P
 
 
 def test_ctrl_c_while_waiting_ends_the_script(node: str, client: BlockingClient, tmp_path: Path) -> None:
-    client.call(Locks.acquire, "busy-a", "someone", 3_600_000)
+    client.call(Locks.acquire, "busy-a", "someone", "1h")
     with shell_in(tmp_path / "raftlog", raftlog_lock(node, "busy-")) as terminal:
         terminal.type("bash -c 'lock a true; echo @ next'\n", 0)
         wait_until(lambda: client.call(Locks.holding, "busy-a").waiting)

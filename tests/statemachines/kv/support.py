@@ -75,7 +75,7 @@ def random_key(random: Random, longest: int = 3) -> str:
 
 
 def random_put(random: Random, leases: list[int]) -> Put:
-    ends: list[Any] = [{}, {}, {"ttl": 1000}, {"session": True}, *({"lease": lease} for lease in leases)]
+    ends: list[Any] = [{}, {}, {"ttl": "1s"}, {"session": True}, *({"lease": lease} for lease in leases)]
     return Put(random_key(random), random.choice((b"1", b"-7", b"22", b"x")), **random.choice(ends))
 
 

@@ -46,7 +46,7 @@ def filled_store():
     call(parent, Store.set_store_quota, 1 << 20)
     session = call(parent, Sessions.open, machine=SESSIONS)
     call(parent, Store.put_many, [Put(key, b"old") for key in KEYS])
-    puts = [Put(key, b"new", ttl=500 if key[0] in "tb" else None, session=key[0] == "s") for key in KEYS]
+    puts = [Put(key, b"new", ttl="500ms" if key[0] in "tb" else None, session=key[0] == "s") for key in KEYS]
     call(parent, Store.put_many, puts, session=session)
     call(parent, Store.delete_prefix, "bulk/")
     call(parent, Store.put, "bulk/3", b"again")
@@ -83,7 +83,7 @@ def test_ttls_sessions_and_a_pending_bulk_deletion_remove_each_key_once():
 
 
 def test_a_store_with_a_lease_is_rejected_until_the_lease_ends():
-    lease = call(parent := Applier(Store), Store.grant_lease, 1000)
+    lease = call(parent := Applier(Store), Store.grant_lease, "1s")
     with pytest.raises(NotDivisible, match="revoke the leases"):
         divide(parent)
     call(parent, Store.revoke_lease, lease)

@@ -131,7 +131,7 @@ def test_readers_agree_with_a_model(seed, monkeypatch):
                 removal = random.choice([Delete(random.choice(KEYS)), DeletePrefix(random.choice(KEYS)[:4])])
                 await write(writer, random.sample([*puts, removal], 7))
                 if has_leases and random.random() < 0.1:
-                    lease, keys = await writer.call(KeyValue.grant_lease, 60_000), random.sample(KEYS, 6)
+                    lease, keys = await writer.call(KeyValue.grant_lease, "1min"), random.sample(KEYS, 6)
                     await write(writer, [Put(key, random.randbytes(4), lease=lease) for key in keys])
                     states.append({key: value for key, value in states[-1].items() if key not in keys})
                     await writer.call(KeyValue.revoke_lease, lease)

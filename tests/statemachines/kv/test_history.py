@@ -47,11 +47,11 @@ def change_randomly(replica, random, leases):
         case 3 if leases:
             replica.call(KeyValue.revoke_lease, leases.pop())
         case 3:
-            leases.append(replica.call(KeyValue.grant_lease, 1_000_000))
+            leases.append(replica.call(KeyValue.grant_lease, "1000s"))
         case 4:
             replica.call(KeyValue.put, key, random.randbytes(random.randrange(3)))
         case 5:
-            replica.call(KeyValue.put_with_ttl, key, b"5", 500)
+            replica.call(KeyValue.put_with_ttl, key, b"5", "500ms")
         case _:
             with suppress(kv.NotANumber):
                 replica.call(KeyValue.txn, [], [random_operation(random, leases) for _ in range(5)])
@@ -98,9 +98,12 @@ def test_the_past_equals_a_model(seed, monkeypatch):
     monkeypatch.setattr(past, "MAX_STEPS", 7)
     monkeypatch.setattr("statemachines.kv.history._LONG_CHAIN", 2)
     random, replica, leases, states = Random(seed), Replica(), [], []
-    limits = [HistoryLimits(), HistoryLimits(versions=40), HistoryLimits(bytes=9000), HistoryLimits(age=700)][
-        seed % 4
-    ]
+    limits = [
+        HistoryLimits(),
+        HistoryLimits(versions=40),
+        HistoryLimits(bytes=9000),
+        HistoryLimits(age="700ms"),
+    ][seed % 4]
     for _ in range(10):
         change_randomly(replica, random, leases)
     replica.call(KeyValue.keep_history, limits)
@@ -193,12 +196,12 @@ def test_a_rollback_skips_temporary_keys_and_can_be_undone():
     replica.call(KeyValue.keep_history, HistoryLimits())
     puts = [Put(key, b"old") for key in ("changed", "d/1", "d/2", "given ttl")]
     good = replica.call(
-        KeyValue.put_many, [*puts, Put("d/lock", b"", session=True), Put("ttl", b"", ttl=9000)]
+        KeyValue.put_many, [*puts, Put("d/lock", b"", session=True), Put("ttl", b"", ttl="9s")]
     )
     replica.call(
         KeyValue.put_many, [Put("changed", b""), Put("new", b""), Put("new lock", b"", session=True)]
     )
-    replica.call(KeyValue.put_with_ttl, "given ttl", b"", 9000)
+    replica.call(KeyValue.put_with_ttl, "given ttl", b"", "9s")
     replica.call(KeyValue.compare_and_set, "ttl", b"", b"permanent")
     replica.call(KeyValue.delete_prefix, "d/")
     result = replica.call(KeyValue.roll_back_keys, "", good)
@@ -218,7 +221,7 @@ def test_a_rollback_of_one_key_leaves_longer_keys_alone():
     replica.call(KeyValue.keep_history, HistoryLimits())
     good = replica.call(KeyValue.put_many, [Put("a", b"old"), Put("ab", b"old")])
     replica.call(
-        KeyValue.put_many, [Put("a", b"new"), Put("ab", b"new"), Put("b", b""), Put("c", b"", ttl=9000)]
+        KeyValue.put_many, [Put("a", b"new"), Put("ab", b"new"), Put("b", b""), Put("c", b"", ttl="9s")]
     )
     difference = replica.call(KeyValue.diff_key, "a", good)
     assert (difference.old.value, difference.new.value) == (b"old", b"new")

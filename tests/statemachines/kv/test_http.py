@@ -86,7 +86,7 @@ async def test_keys_and_values_round_trip(tmp_path):
         assert (await http.delete("/kv/a/")).status == 204
         assert await (await http.delete("/kv?prefix=a/")).json() == {"count": 2}
 
-        lease = (await (await http.post("/v1/grant_lease", json={"ttl": 600_000})).json())["result"]
+        lease = (await (await http.post("/v1/grant_lease", json={"ttl": "10min"})).json())["result"]
         await http.put(f"/kv/t/lease?lease={lease}")
         first, second = [
             await http.put("/kv/t/ttl?ttl=1h", headers={"Idempotency-Key": "k"}) for _ in range(2)

@@ -21,7 +21,7 @@ async def test_a_copy_sees_a_large_deletion_of_a_wider_prefix_or_a_lease_at_once
 ) -> None:
     async with client_of(world, "user") as user, LiveCopy(user, "a/z/") as copy:
         for end_lease in (False, True):
-            lease = await user.call(KeyValue.grant_lease, 60_000)
+            lease = await user.call(KeyValue.grant_lease, "1min")
             keys = [*(f"a/{n}" for n in range(2500)), "a/z/1"]
             await copy.wait_for(
                 await user.call(KeyValue.put_many, [Put(key, b"", lease=lease) for key in keys])

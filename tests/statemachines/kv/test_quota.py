@@ -51,11 +51,11 @@ def test_ttls_leases_and_counters_count_too():
     replica.call(KeyValue.set_store_quota, 1000)
     replica.call(KeyValue.put, "a", bytes(700))
     for call in [
-        (KeyValue.grant_lease, 1),
-        (KeyValue.put_with_ttl, "a", b"", 1),
+        (KeyValue.grant_lease, "1ms"),
+        (KeyValue.put_with_ttl, "a", b"", "1ms"),
         (KeyValue.increment, "b"),
-        (KeyValue.set_ttl, "a", 1),
-        (KeyValue.put_many, [Put("a", b"", 1)]),
+        (KeyValue.set_ttl, "a", "1ms"),
+        (KeyValue.put_many, [Put("a", b"", "1ms")]),
         (KeyValue.erase_history, "b"),
     ]:
         with pytest.raises(QuotaExceeded):

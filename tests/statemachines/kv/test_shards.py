@@ -76,7 +76,7 @@ async def test_a_transaction_needs_one_shard_and_keys_expire_in_every_shard(worl
             ("different shards", KeyValue.txn, [], [Put("a", b"")], [DeletePrefix("a")]),
             ("different shards", KeyValue.get_many, KEYS),
             ("no shard key", KeyValue.delete_prefix, "k/"),
-            ("no leases", KeyValue.grant_lease, 1000),
+            ("no leases", KeyValue.grant_lease, "1s"),
             ("no leases", KeyValue.put_many, [Put("a", b"", lease=1)]),
         ]:
             with pytest.raises(CallFailed, match=reason):
@@ -85,7 +85,7 @@ async def test_a_transaction_needs_one_shard_and_keys_expire_in_every_shard(worl
         assert await client.call(KeyValue.delete_prefix, "{a}") == 20
         async with client_of(world, "owner") as owner:
             await owner.call_many(KeyValue.put_many, [([Put(key, b"", session=True)],) for key in KEYS[:10]])
-            await owner.call_many(KeyValue.put_with_ttl, [(key, b"", 1000) for key in KEYS[10:]])
+            await owner.call_many(KeyValue.put_with_ttl, [(key, b"", "1s") for key in KEYS[10:]])
             assert await client.call(KeyValue.count) == 20
         await asyncio.sleep(2)
         assert await client.call(KeyValue.count) == 0

@@ -77,7 +77,7 @@ def test_the_store_equals_a_dict_with_restarts_between_any_two_commands(seed: in
         ended: object = "nothing"
         match random.randrange(14):
             case 0 if len(leases) < 3:
-                leases.append(replica.call(KeyValue.grant_lease, 10**9))
+                leases.append(replica.call(KeyValue.grant_lease, "1000000s"))
             case 1 if leases:
                 ended = leases.pop(random.randrange(len(leases)))
                 keys = tuple(sorted(key for key in model if model[key][1] == ended))
@@ -100,7 +100,7 @@ def test_the_store_equals_a_dict_with_restarts_between_any_two_commands(seed: in
                 replica.call(KeyValue.put, key := random_key(random), b"5")
                 model[key] = b"5", None
             case 9:
-                replica.call(KeyValue.put_with_ttl, key := random_key(random), b"6", 1000)
+                replica.call(KeyValue.put_with_ttl, key := random_key(random), b"6", "1s")
                 model[key] = b"6", "ttl"
             case _:
                 model = transact(replica, model, random, leases)
@@ -120,7 +120,7 @@ def test_the_store_equals_a_dict_with_restarts_between_any_two_commands(seed: in
 
 def test_a_lease_ends_unless_renewed_and_reports_its_remaining_time() -> None:
     replica = Replica()
-    lease = replica.call(KeyValue.grant_lease, 1000)
+    lease = replica.call(KeyValue.grant_lease, "1s")
     replica.call(KeyValue.put_many, [Put(key, b"", lease=lease) for key in "abcde"])
     replica.fire_timers(600_000)
     replica.restart()
@@ -150,7 +150,7 @@ def test_a_key_that_is_written_before_it_is_reclaimed_is_first_reported_as_delet
         ([Put("k" * 1025, b"")], kv.KeyTooLong),
         ([Put("k", b"", lease=99)], kv.NoSuchLease),
         ([Put("k", b"", session=True)], kv.NoSession),
-        ([Put("k", b"", ttl=1, session=True)], kv.ConflictingExpiry),
+        ([Put("k", b"", ttl="1ms", session=True)], kv.ConflictingExpiry),
         ([Put("k", b"1_0"), Increment("k")], kv.NotANumber),
         ([Increment("k", 2**63 - 1), Increment("k")], kv.Overflow),
         ([Put("k", bytes(900_000)), *[Get("k")] * 10], kv.TooLarge),
@@ -195,9 +195,9 @@ def test_a_snapshot_without_new_features_has_the_released_layout() -> None:
 
 @pytest.mark.medium
 def test_replicas_agree() -> None:
-    puts = encode_call(KeyValue.put_many, [Put(key, b"1", ttl=5) for key in "abcde"])
+    puts = encode_call(KeyValue.put_many, [Put(key, b"1", ttl="5ms") for key in "abcde"])
     txn = encode_call(KeyValue.txn, [IfVersion("a", ">", 0)], [DeletePrefix(""), Increment("b"), Scan()])
-    check_machine(SmallSlices, [puts, txn, encode_call(KeyValue.grant_lease, 5), puts])
+    check_machine(SmallSlices, [puts, txn, encode_call(KeyValue.grant_lease, "5ms"), puts])
 
 
 class Visits(Machine):

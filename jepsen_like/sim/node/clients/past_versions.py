@@ -12,7 +12,7 @@ from raftlog.machine.call_errors import CallFailed, CallUnknown
 from statemachines.kv import HistoryLimits, KeyValue, NoHistory, NotKept, Versioned
 
 _KEYS = ("a", "b", "c")
-_LIMITS = HistoryLimits(age=1_800_000)
+_LIMITS = HistoryLimits(age="30min")
 """An age that no run reaches, unless a jump of the clocks is wrongly counted."""
 
 

@@ -1,6 +1,7 @@
 """Values that clients have from a lost history do not collide with those of the history that replaces it."""
 
 import pickle  # noqa: TID251 - users do
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -61,7 +62,7 @@ async def restore_cluster(old: SimulatedCluster, file: Path) -> SimulatedCluster
 
 async def take_token(world: SimulatedCluster, name: str, holder: str = "ann", machine: str = "") -> int:
     async with client_of(world, "c", machine=machine) as client:
-        lease = await client.call(Locks.acquire, name, holder, HOUR)
+        lease = await client.call(Locks.acquire, name, holder, timedelta(milliseconds=HOUR))
     assert lease is not None
     return lease.token
 
@@ -168,12 +169,12 @@ async def test_lost_claim_removes_no_new_item(old: SimulatedCluster, tmp_path: P
     await back_up_to(SimNodes(old), tmp_path / "backup")
     async with client_of(old, "c") as client:
         await client.call(Queue.enqueue, b"lost")
-        lost = await client.call(Queue.claim, HOUR)
+        lost = await client.call(Queue.claim, timedelta(milliseconds=HOUR))
     assert lost is not None
     new = await restore_cluster(old, tmp_path / "backup")
     async with client_of(new, "c") as client:
         assert await client.call(Queue.enqueue, b"new") > lost.number
-        assert await client.call(Queue.claim, HOUR) is not None
+        assert await client.call(Queue.claim, timedelta(milliseconds=HOUR)) is not None
         with pytest.raises(NotClaimed):
             await client.call(Queue.done, lost.claim)
     await new.stop()

@@ -1,6 +1,7 @@
 """Where only an invariant or an exception shows a mistake, the message has the statements that led there."""
 
 import re
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -39,7 +40,7 @@ class Bill(Machine):
 
     @command
     def remind(self, context: Context, name: str) -> None:
-        context.call_after(10, self.forget, name)
+        context.call_after(timedelta(microseconds=10), self.forget, name)
 
     @command
     def spin(self) -> None:

@@ -51,7 +51,7 @@ def test_keys_expire_and_those_of_a_restored_cluster_only_after_resume(tmp_path:
         assert "no timer runs" not in raftlog("status", node).out
         assert raftlog("machine", "add", "locks", "--node", node).code == 0
         with BlockingClient([node]) as client:
-            client.call(Locks.acquire, "job", "me", 3_600_000)
+            client.call(Locks.acquire, "job", "me", "1h")
         listed = json.loads(raftlog("timers", "list", "--json", "--node", node).out)
         assert [each["method"] for each in listed["first"]] == ["end_expired_lease", "remove_expired_key"]
         only = raftlog("timers", "resume", "--machine", "locks", "--node", node)

@@ -41,8 +41,8 @@ def parts(applier: Applier) -> dict[str, int]:
 
 CALLS = {
     KeyValue: [(KeyValue.put, f"key {number % 7}", b"value") for number in range(20)],
-    Locks: [(Locks.acquire, f"lock {number % 5}", "me", 3_600_000) for number in range(20)],
-    Queue: [(Queue.enqueue, b"item") if number % 3 else (Queue.claim, 5) for number in range(20)],
+    Locks: [(Locks.acquire, f"lock {number % 5}", "me", "1h") for number in range(20)],
+    Queue: [(Queue.enqueue, b"item") if number % 3 else (Queue.claim, "5ms") for number in range(20)],
     Bank: [(Bank.open, {"ann": 9, "bob": 9}), *[(Bank.transfer, "ann", "bob", 1)] * 12],
     Topics: [
         (Topics.create, "news", 2, {}),

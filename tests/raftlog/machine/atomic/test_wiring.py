@@ -4,6 +4,7 @@ import copy
 import threading
 from collections import defaultdict, deque
 from dataclasses import dataclass, field
+from datetime import timedelta
 from functools import cached_property
 from typing import Annotated, TypeAliasType, TypeVar
 
@@ -57,7 +58,7 @@ class Plain(Machine, emits=[Added]):
         self.tags["all"].add(name)
         self.recent.append(name)
         context.emit(Added(name), keep_on_error=True)
-        context.call_after(10**7, self.add, name)
+        context.call_after(timedelta(seconds=10), self.add, name)
         match name:
             case "declared":
                 raise Full

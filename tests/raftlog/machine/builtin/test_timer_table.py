@@ -148,7 +148,7 @@ def test_a_timer_ignores_the_limit_of_tables_and_the_rest_of_its_entry_does_not(
 
 class Guests(Alarms):
     def session_ended(self, session: int, context: Context) -> None:
-        context.call_after(SECOND, Alarms.ring, "gone")
+        context.call_after(timedelta(microseconds=SECOND), Alarms.ring, "gone")
 
 
 def test_the_end_of_a_session_may_set_timers() -> None:
@@ -234,16 +234,18 @@ def test_dates_and_durations_of_the_standard_library() -> None:
     assert [change.due for change in context.timer_changes] == [4 * SECOND, 4 * SECOND]
 
 
+DATE = datetime(2030, 1, 1, tzinfo=UTC)
+
+
 @pytest.mark.parametrize(
     "arguments, why",
     [
-        ((1.5, Alarms.ring, "tea"), "whole microseconds or a datetime, not float"),
+        ((1.5, Alarms.ring, "tea"), "takes a datetime, not float"),
         ((datetime(2030, 1, 1), Alarms.ring, "tea"), "has no time zone"),  # noqa: DTZ001
-        ((1_700_000_000 * 10**9, Alarms.ring, "tea"), "are they nanoseconds"),
-        ((0, Alarms.read), "Alarms.read is none: write @command"),
-        ((0, Alarms().capture), "is none: write @command"),
-        ((0, Alarms.ring), "Alarms.ring: Missing required argument 'name'"),
-        ((0, Alarms.ring, 7), "Alarms.ring.name.: Expected `str`, got `int`"),
+        ((DATE, Alarms.read), "Alarms.read is none: write @command"),
+        ((DATE, Alarms().capture), "is none: write @command"),
+        ((DATE, Alarms.ring), "Alarms.ring: Missing required argument 'name'"),
+        ((DATE, Alarms.ring, 7), "Alarms.ring.name.: Expected `str`, got `int`"),
     ],
 )
 def test_a_mistake_is_raised_in_the_command_that_sets_the_timer(arguments: tuple, why: str) -> None:

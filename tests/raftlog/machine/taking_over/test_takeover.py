@@ -2,7 +2,7 @@
 
 from contextlib import nullcontext
 from dataclasses import field, make_dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from decimal import Decimal
 from enum import CONFORM, Enum, Flag
 from functools import partial
@@ -433,7 +433,7 @@ def test_an_argument_of_a_pending_timer_keeps_its_omitted_default():
         class Bank(Machine):
             @command
             def lend(self, context: Context, loan: kind | None) -> None:
-                context.call_after(10**9, self.lend, kind())
+                context.call_after(timedelta(seconds=1000), self.lend, kind())
 
         return Bank
 
@@ -456,7 +456,7 @@ def test_a_pending_timer_keeps_the_default_of_a_newer_parameter(before, after):
     class Bank(Machine):
         @command
         def lend(self, context: Context) -> None:
-            context.call_after(10**9, self.lend)
+            context.call_after(timedelta(seconds=1000), self.lend)
 
     def lender(default: object) -> type[Machine]:
         class Bank(Machine):
@@ -480,7 +480,7 @@ def test_a_pending_timer_must_not_depend_on_a_factory_that_may_have_changed():
         class Bank(Machine):
             @command
             def lend(self, context: Context, loan: kind | None) -> None:
-                context.call_after(10**9, self.lend, kind(5))
+                context.call_after(timedelta(seconds=1000), self.lend, kind(5))
 
         return Bank
 
@@ -515,7 +515,7 @@ def with_message(hint: object, value: object, place: str) -> type[Machine]:
         @command
         def send(self, context: Context) -> None:
             if place == "timer":
-                context.call_after(10**9, self.deliver, value)
+                context.call_after(timedelta(seconds=1000), self.deliver, value)
             else:
                 context.emit(kind(value))
 
@@ -607,7 +607,7 @@ def test_the_parameters_of_a_pending_timer_must_keep_their_order():
 
         @command
         def move_later(self, context: Context) -> None:
-            context.call_after(10**9, self.move, "a", "b")
+            context.call_after(timedelta(seconds=1000), self.move, "a", "b")
 
     class After(Machine):
         name = "Bank"

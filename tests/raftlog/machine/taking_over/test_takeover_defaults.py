@@ -5,7 +5,7 @@ import os
 import time
 from collections import defaultdict
 from dataclasses import dataclass, field, make_dataclass
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta
 from functools import partial
 from itertools import count
 from random import Random
@@ -163,7 +163,7 @@ def test_the_arguments_of_a_pending_timer_are_stored_values_too(fields, error):
         class Shop(Machine):
             @command
             def sell(self, context: Context, order: row | None) -> None:
-                context.call_after(10**9, self.sell, Row("tea", 9))
+                context.call_after(timedelta(seconds=1000), self.sell, Row("tea", 9))
 
         return Shop
 

@@ -1,6 +1,7 @@
 """Versions of one class whose commands do different things, and ways to deploy them to a simulated cluster."""
 
 import asyncio
+from datetime import timedelta
 from typing import ClassVar
 
 from raftlog import Context, Event, Machine, command, query
@@ -35,7 +36,7 @@ class Till(Machine, emits=[Paid]):
 
     @command
     def pay_later(self, context: Context, delay: int) -> None:
-        context.call_after(delay, self.pay)
+        context.call_after(timedelta(microseconds=delay), self.pay)
 
     @query
     def read(self) -> list[int]:

@@ -293,7 +293,7 @@ async def test_edit_keeps_the_key_and_its_expiry(console):
 
         # An expiry that is set while the dialog is open does not change the version.
         await page.click("Edit", "#view")
-        await client.call(KeyValue.set_ttl, "motd", 3_600_000)
+        await client.call(KeyValue.set_ttl, "motd", "1h")
         expires, began = await client.call(KeyValue.expires_at, "motd"), time.monotonic()
         await page.type("#confirm [name=value]", "\n a\tb \n")
         await page.click("Edit", "#confirm")
@@ -323,7 +323,7 @@ async def test_a_change_is_rolled_back_and_erased(console):
 
 
 async def test_folders_are_browsed_and_deleted_and_edit_keeps_a_lease(console):
-    lease = await console[1].call(KeyValue.grant_lease, 3_600_000)
+    lease = await console[1].call(KeyValue.grant_lease, "1h")
     await console[1].call(
         KeyValue.put_many, [Put("a/web/1", b"up", lease=lease), Put("a/b", b""), Put("ab", b"")]
     )
@@ -482,7 +482,7 @@ async def test_records_are_read_from_an_offset_or_a_time(console):
 async def test_a_lock_is_taken_from_its_holder(console):
     async with opened(console, "locks") as (page, client, _):
         for holder in (MARKUP, "next"):
-            await client.call(Locks.acquire, "reports", holder, 600_000, wait=True)
+            await client.call(Locks.acquire, "reports", holder, "10min", wait=True)
         await page.shows(f"reports {MARKUP} 1")
         await act(page, "Release", "only the token protects")
         await page.shows("reports next 2")
@@ -492,7 +492,7 @@ async def test_a_claimed_item_is_put_back(console):
     async with opened(console, "queue") as (page, client, _):
         await act(page, "Add an item", "at the end", value=MARKUP)
         await page.shows("Delayed 1 0 0")
-        await client.call(Queue.claim, 600_000)
+        await client.call(Queue.claim, "10min")
         await act(page, "Put back", "End the claim of item 1?")
         await page.shows(f"Next items Item Value 1 {MARKUP}")
 

@@ -1,5 +1,7 @@
 """State machines with handlers, whose outside call `send` the tests replace."""
 
+from datetime import timedelta
+
 from raftlog import Context, Delivery, Event, Machine, MachineError, command, handler, query
 
 
@@ -39,7 +41,7 @@ class PlainShop(Machine, emits=[Sold, Viewed]):
 
     @command(shard_by="user")
     def sell_later(self, context: Context, user: str, micros: int) -> None:
-        context.call_after(micros, self.sell, user)
+        context.call_after(timedelta(microseconds=micros), self.sell, user)
 
     @command(shard_by="user", errors=[Closed])
     def confirm(self, user: str) -> int:

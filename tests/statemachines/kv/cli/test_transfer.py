@@ -21,7 +21,7 @@ def export_while_writing(seed: int) -> None:
 
     def operation():
         key = random.choice([*keys, "outside"])
-        put = Put(key, random.randbytes(2), ttl=random.choice([None, 3_600_000]))
+        put = Put(key, random.randbytes(2), ttl=random.choice([None, "1h"]))
         return random.choices([put, Delete(key), DeletePrefix(key[:4])], [12, 3, 1])[0]
 
     async def scenario(world: SimulatedCluster) -> None:

@@ -26,7 +26,7 @@ def test_an_export_restores_values_and_ttls(node: str, tmp_path: Path) -> None:
     largest = bytes((1 << 20) - len(encode_call(KeyValue.put, "own/z", bytes(1 << 19))) + (1 << 19))
     with BlockingClient([node]) as client:
         client.call_many(KeyValue.put, [("own/a", b"\xff"), ("own/ü", b""), ("own/z", largest)])
-        client.call(KeyValue.put_with_ttl, "own/b", b"brief", 3_600_000)
+        client.call(KeyValue.put_with_ttl, "own/b", b"brief", "1h")
     before, file = contents(node, "own/"), tmp_path / "own.jsonl.gz"
     assert json.loads(kv(node, "export", "own/", "-o", file, "--json").out)["keys"] == 4
     assert list(tmp_path.iterdir()) == [file]
