@@ -33,7 +33,7 @@ def converting[**P](
     """
 
     def decorate(method: Method[..., ..., R]) -> Method[Concatenate[Context, P], P, R]:
-        def direct(machine: object, context: Context, *args: Any, **kwargs: Any) -> R:
+        def direct(machine: object, context: Context, /, *args: Any, **kwargs: Any) -> R:
             if context.level < _CONVERTS_DIRECT_CALLS:
                 return method.function(machine, context, *args, **kwargs)
             args = convert(*args, **kwargs)

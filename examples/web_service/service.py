@@ -10,7 +10,7 @@ from fastapi.responses import JSONResponse
 from pydantic import BaseModel, Field
 from seats import Changed, Seats, Taken
 
-from raftlog import CallFailed, CallUnknown, Client, disconnected
+from raftlog import CallFailed, CallUnknown, Client, InvalidArgument, disconnected
 
 client = Client()  # finds the cluster in RAFTLOG_NODES or pyproject.toml, or that of a test
 
@@ -60,6 +60,11 @@ async def follow(socket: WebSocket) -> None:
 @app.exception_handler(Taken)
 async def taken(request: Request, error: Taken) -> JSONResponse:
     return JSONResponse({"detail": f"seat {error.seat} is taken"}, 409)
+
+
+@app.exception_handler(InvalidArgument)
+async def invalid(request: Request, error: InvalidArgument) -> JSONResponse:
+    return JSONResponse({"detail": f"{error.path} is invalid"}, 400)
 
 
 @app.exception_handler(CallFailed)

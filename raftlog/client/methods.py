@@ -632,21 +632,22 @@ class MachineProxy[R]:
     """
 
     def __init__(self, call: Callable[..., R], machine: type[Machine]) -> None:
-        self._call = call
-        self._machine = machine
-        self._methods = machine_methods(machine)
+        # The names are mangled, so that they hide no command or query.
+        self.__call = call
+        self.__machine = machine
+        self.__methods = machine_methods(machine)
 
     def __dir__(self) -> list[str]:
-        return list(self._methods)
+        return list(self.__methods)
 
     def __getattr__(self, name: str) -> Callable[..., R]:
-        method = self._methods.get(name)
+        method = self.__methods.get(name)
         if method is None:
-            known = ", ".join(self._methods) or "none"
+            known = ", ".join(self.__methods) or "none"
             raise AttributeError(
-                f"{self._machine.__name__} has no command or query {name!r}; it has: {known}"
+                f"{self.__machine.__name__} has no command or query {name!r}; it has: {known}"
             )
-        send = self._call
+        send = self.__call
 
         def call(*args: Any, **kwargs: Any) -> R:
             return send(method, *args, **kwargs)

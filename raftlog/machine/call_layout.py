@@ -19,6 +19,7 @@ from msgspec import NODEFAULT, UNSET, Raw
 from msgspec import inspect as shapes
 from msgspec.msgpack import encode
 
+from raftlog.machine.errors import TAG_FIELD
 from raftlog.machine.saving.plain_data import split_map
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.values.codec import (
@@ -104,8 +105,9 @@ def layout_of(node: shapes.Type) -> Layout:
             form = Form.MODEL
             parts += map(_part_of, node.private)
             parts += [Part(EXTRA_KEY, _alternatives(node.extra))] if node.extra else []
-        tag = getattr(node, "tag", None)
-        return Layout(form, name, False, tuple(parts), tag, getattr(node, "tag_field", None) or "")
+        tag, field = getattr(node, "tag", None), getattr(node, "tag_field", None) or ""
+        # The signatures of calls are hashes of layouts, in which a call's tag has msgspec's default name.
+        return Layout(form, name, False, tuple(parts), tag, "type" if field == TAG_FIELD else field)
     for kind, form in (
         (shapes.TupleType, Form.POSITIONAL),
         (shapes.CollectionType, Form.ITEMS),

@@ -12,7 +12,7 @@ from raftlog.machine.typed_machine import INVALID_ARGUMENT, Machine, machine_met
 from raftlog.machine.values.validation import InvalidValue
 
 
-def encode_call[**P, R](method: Method[..., P, R], *args: P.args, **kwargs: P.kwargs) -> bytes:
+def encode_call[**P, R](method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> bytes:
     """Encode a command or query with its arguments.
 
     Raises:

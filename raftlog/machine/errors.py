@@ -25,6 +25,9 @@ from raftlog.machine.values.object_fields import SCALAR_TYPES
 from raftlog.util.annotations import annotations_of, hints_of, signature_of
 from raftlog.util.picklable_error import Portable
 
+TAG_FIELD = "wire id"
+"""The name of the tag in an encoded call or error. Arrays omit the name, but no field may have it, as `type` could."""
+
 
 @dataclass_transform(eq_default=False)
 class MachineError(Portable, Exception):
@@ -67,8 +70,11 @@ class MachineError(Portable, Exception):
         has_own_init = "__init__" in vars(cls)
         adds_fields = any("ClassVar" not in str(kind) for kind in annotations_of(cls).values())
         generates_init = not has_own_init and (adds_fields or (bool(cls._fields) and cls._parameters is None))
+        _hide_inherited_members(cls)
         dataclasses.dataclass(eq=False, init=generates_init, repr=generates_init)(cls)
         cls._fields = _field_names(cls)
+        if "args" in cls._fields and "args" not in vars(cls):
+            cls.args = ()  # hides the descriptor of exceptions, which would turn the field into a tuple
         # If `__init__` does more than set the fields, send its arguments, so that the client can call it again.
         if has_own_init or generates_init:
             parameters = tuple(signature_of(cls.__init__).parameters.values())[1:]
@@ -83,7 +89,7 @@ class MachineError(Portable, Exception):
         if isinstance(cls.__new__, BuiltinMethodType) and cls.__basicsize__ == MachineError.__basicsize__:
             cls.__new__ = MachineError.__new__  # type: ignore[method-assign]  # `KeyError` may come before it
 
-    def __new__(cls, *args: Any, **kwargs: Any) -> Self:
+    def __new__(cls, /, *args: Any, **kwargs: Any) -> Self:
         """Record the arguments. A class without fields accepts only one positional argument, its message."""
         error = super().__new__(cls, *args, **kwargs)
         error._given = args, kwargs
@@ -98,23 +104,52 @@ class MachineError(Portable, Exception):
         super().__init__(*sentence)
         self._sentence = super().__str__()
 
-    @property
-    def values(self) -> tuple[object, ...]:
-        """The values that are sent to the client, in order."""
-        if self._parameters is None:
-            return self.args if _has_message(self) else _attributes(self)
-        bound = inspect.Signature(self._parameters).bind(*self._given[0], **self._given[1])
-        bound.apply_defaults()
-        return tuple(bound.arguments.values())
-
     def __str__(self) -> str:
         return self._sentence or repr(self)
 
     def __repr__(self) -> str:
         if _has_message(self):
             return f"{type(self).__qualname__}({self._given[0][0]!r})"
-        pairs = zip(self._fields, self.values, strict=True)
+        pairs = zip(self._fields, sent_values(self), strict=True)
         return f"{type(self).__qualname__}({', '.join(f'{name}={value!r}' for name, value in pairs)})"
+
+
+def sent_values(error: MachineError) -> tuple[object, ...]:
+    """Return the values of an error that are sent to the client, in the order of `_fields`."""
+    if error._parameters is None:
+        return error.args if _has_message(error) else _attributes(error)
+    bound = inspect.Signature(error._parameters).bind(*error._given[0], **error._given[1])
+    bound.apply_defaults()
+    return tuple(bound.arguments.values())
+
+
+def collide_as_at_level_11(error: MachineError) -> None:
+    """Give an error's fields the effects that they had while their names collided with the exception's own.
+
+    Raises:
+        TypeError: the error could not be created, so the command's result is a fault.
+    """
+    if "values" in vars(error) or "cls" in error._given[1]:
+        raise TypeError(
+            f"{type(error).__name__} can have a field `values` or `cls` only after the cluster's upgrade"
+        )
+    if "args" in vars(error):
+        error.args = tuple(error.args)
+
+
+def _hide_inherited_members(error: type[MachineError]) -> None:
+    """Keep `dataclass` from taking a member of exceptions, such as `args`, for the default of a field of that name."""
+    inherited = _dataclass_fields(error) if dataclasses.is_dataclass(error) else ()
+    follows_default = any(_default(field) is not None for field in inherited)
+    for name, kind in annotations_of(error).items():
+        if "ClassVar" in str(kind):
+            continue
+        # After a default, stored classes rely on having one too, as they did for `values`.
+        if name not in vars(error) and (hasattr(Exception, name) or name == "values"):
+            setattr(error, name, None if follows_default else dataclasses.field())
+        elif name in vars(error):
+            member = vars(error)[name]
+            follows_default |= not isinstance(member, dataclasses.Field) or _default(member) is not None
 
 
 def _field_names(error: type[MachineError]) -> tuple[str, ...]:
@@ -143,10 +178,10 @@ def encode_error(error: MachineError, level: int, *, is_subclass: bool = False) 
     """
     if level < SENDS_WHOLE and _has_message(error):
         raise TypeError(f"{type(error).__name__} takes no sentence yet")
-    parts = type(error).__name__, *(error.values if level >= SENDS_WHOLE else _attributes(error))
+    parts = type(error).__name__, *(sent_values(error) if level >= SENDS_WHOLE else _attributes(error))
     # 0.3.0 let the subclasses of a declared error have any fields.
     if (level >= ENCODES_MORE_TYPES or not is_subclass) and (encode := _own_encoder(type(error))) is not None:  # type: ignore[arg-type]
-        return encode((parts[0], *error.values))
+        return encode((parts[0], *sent_values(error)))
     return encode_result(parts) if SCALAR_TYPES.issuperset(map(type, parts)) else encode_whole(parts, level)
 
 
@@ -239,7 +274,7 @@ class _ErrorEncoding:
         """The reason why the error class cannot be encoded, or None."""
         if self.why_unsupported is None:
             shape = msgspec.defstruct(
-                error.__name__, fields, array_like=True, tag=error.__name__, frozen=True
+                error.__name__, fields, array_like=True, tag=error.__name__, tag_field=TAG_FIELD, frozen=True
             )
             self._decode = lenient_decoder(shape)
 

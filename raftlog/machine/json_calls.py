@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from functools import cache
 from typing import Any
 
-from raftlog.machine.errors import MachineError
+from raftlog.machine.errors import MachineError, sent_values
 from raftlog.machine.json_form import (
     BadJson,
     RecordForm,
@@ -97,7 +97,7 @@ def read_words(method: Method[..., ..., Any], words: Sequence[bytes]) -> tuple[A
 def error_fields(error: MachineError) -> dict[str, Any]:
     """Return the fields of a declared error in the JSON form."""
     kind: type = type(error)
-    return error_form(kind).write(dict(zip(error._fields, error.values, strict=True)))
+    return error_form(kind).write(dict(zip(error._fields, sent_values(error), strict=True)))
 
 
 def signature_of(method: Method[..., ..., Any]) -> str:

@@ -29,7 +29,7 @@ from msgspec.inspect import Metadata, StructType
 
 from raftlog.core.versions import REQUIRES_UNITS
 from raftlog.machine.call_layout import Layout, layout_of
-from raftlog.machine.errors import MachineError, error_decoder, union_of
+from raftlog.machine.errors import TAG_FIELD, MachineError, error_decoder, union_of
 from raftlog.machine.invalid_defaults import ForbiddenDefaults, lenient_decoder
 from raftlog.machine.serialization import (
     MachineRefused,
@@ -437,7 +437,13 @@ class Call:
         fields = [_field(parameter, hints) for parameter in parameters]
         self.shapes: tuple[type[msgspec.Struct], ...] = tuple(
             msgspec.defstruct(
-                wire_id, fields, array_like=True, tag=wire_id, frozen=True, forbid_unknown_fields=True
+                wire_id,
+                fields,
+                array_like=True,
+                tag=wire_id,
+                tag_field=TAG_FIELD,
+                frozen=True,
+                forbid_unknown_fields=True,
             )
             for wire_id in self.ids
         )
@@ -545,11 +551,12 @@ class Call:
             "another version of the class, use that version"
         )
 
-    def encode(self, *args: Any, **kwargs: Any) -> bytes:
+    def encode(self, /, *args: Any, **kwargs: Any) -> bytes:
         """Encode a call with a Python caller's arguments.
 
         Raises:
             TypeError: arguments are missing or surplus, cannot be encoded, or would arrive changed.
+            InvalidArgument: an integer has over 64 bits, or a text has a lone surrogate.
         """
         try:
             if self.durations is not None:
@@ -557,8 +564,10 @@ class Call:
             if self._convert is not None:
                 return self._encode(self.shapes[0](*self._convert(*args, **kwargs)))
             return self._encode(self.shapes[0](*args, **kwargs))
-        except (TypeError, OverflowError, UnicodeEncodeError) as error:  # the last for a lone surrogate
-            raise self._cannot_encode(error) from None
+        except (TypeError, OverflowError, UnicodeEncodeError) as error:
+            from raftlog.machine.call_errors import unencodable_argument  # that module needs `Machine`
+
+            raise unencodable_argument(self, args, kwargs, error) or self._cannot_encode(error) from None
 
     def as_decoded(self, /, *args: Any, **kwargs: Any) -> tuple[Any, ...]:
         """Return all of a Python caller's arguments by position, as `encode_decoded` takes them."""

@@ -12,7 +12,7 @@ from typing import Annotated, Any
 import msgspec
 
 from raftlog.machine.call_errors import ArgumentsRefused, call_error
-from raftlog.machine.errors import MachineError, sent_fields
+from raftlog.machine.errors import MachineError, sent_fields, sent_values
 from raftlog.machine.json_form import Form, form_of, inlined_schema, parse_json
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Result
@@ -201,7 +201,7 @@ def _result_durations(method: Method[..., ..., Any]) -> Callable[..., Any] | Non
 
 def fields_of(error: MachineError) -> dict[str, object]:
     """Return the fields of a declared error by name, prepared for JSON encoding."""
-    fields = dict(zip(error._fields, error.values, strict=True))
+    fields = dict(zip(error._fields, sent_values(error), strict=True))
     return fields | {
         name: plain_field(kind, fields[name]) for name, kind, _ in sent_fields(type(error)) if name in fields
     }

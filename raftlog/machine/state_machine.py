@@ -566,6 +566,8 @@ class StateMachine(ABC):
     same_releases: ClassVar[Sequence[str]] = ()
     """The releases of external software, such as SQLite, that a node must share with the cluster in order to join."""
 
+    _raftlog_body: ClassVar[tuple[str, ...]] = ()
+    """The names that the class body has defined, before raftlog adds its own."""
     _state: ClassVar[ClassState | None] = None
     """The serializer of the annotated attributes; None if the class serializes its state itself."""
     _predecessor: ClassVar[type[StateMachine] | None] = None
@@ -587,6 +589,7 @@ class StateMachine(ABC):
         from the old.
         """
         super().__init_subclass__()
+        cls._raftlog_body = tuple(vars(cls))
         keep_former_names(cls)
         if type(cls.version) is not int or cls.version < 1:
             raise MachineRefused(
@@ -602,6 +605,10 @@ class StateMachine(ABC):
         if "emits" not in vars(cls):
             inherited = (kind for base in cls.__bases__ for kind in getattr(base, "emits", ()))
             cls.emits = tuple(dict.fromkeys(inherited))
+        elif not isinstance(cls.emits, Iterable):
+            raise MachineRefused(
+                f"{cls.__name__}.emits lists the event types of the class: rename the member"
+            )
         if emits is not None:
             cls.emits = (*cls.emits, *as_tuple(emits))
         check_events(cls.__name__, cls.emits)

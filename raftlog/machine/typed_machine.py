@@ -16,10 +16,10 @@ from typing import Any, ClassVar, Final, get_args, get_origin
 import msgspec
 
 from raftlog.core.entry import Command
-from raftlog.core.versions import FILLS_DEFAULTS, LEVEL
+from raftlog.core.versions import FILLS_DEFAULTS, KEEPS_VALUES, LEVEL
 from raftlog.machine import inheritance
 from raftlog.machine.contested_names import resolve_contested_names
-from raftlog.machine.errors import MachineError, encode_error, is_declared
+from raftlog.machine.errors import MachineError, collide_as_at_level_11, encode_error, is_declared
 from raftlog.machine.event import AnyEvent
 from raftlog.machine.method import Call, Method, as_transaction, calls_decoder
 from raftlog.machine.result import Kind, Result, refusal
@@ -163,9 +163,9 @@ class Machine(StateMachine):
       `Sql` and `Topics` do.
     - `Sql` and `Topics` keep their state in files, so they reject annotated attributes and other state machines as
       bases.
-    - raftlog calls `check`, `apply`, `query` and a few other methods, and sets attributes such as `_state`. A member
-      of yours with such a name gets a warning, or the class is rejected if that would break all commands or all
-      queries. An override that accepts the same arguments is fine.
+    - raftlog calls `check`, `apply`, `query` and a few other methods, and sets attributes such as `name`, `version` and
+      `_state`. A helper method or a state attribute with such a name is rejected. To override a method of raftlog on
+      purpose, give it the same parameters, or decorate it with `@typing.override`.
 
     Example:
         class Counter(Machine):
@@ -557,6 +557,8 @@ def _ordering_sets(call: Call, attributes: Sequence[str]) -> Call:
 def _declared_error(row: Call, error: MachineError, level: int) -> Result:
     if not is_declared(error, row.errors, level):
         raise error
+    if level < KEEPS_VALUES:
+        collide_as_at_level_11(error)
     return Result(Kind.ERROR, encode_error(error, level, is_subclass=type(error) not in row.errors))
 
 
@@ -596,7 +598,7 @@ def _check_method_names(cls: type[Machine], methods: Mapping[str, Method[..., ..
             )
         if any(name in vars(base) for base in Machine.__mro__) or name in StateMachine.__annotations__:
             raise MachineRefused(
-                f"{cls.__name__}.{name} is part of every state machine: give the method another name"
+                f"{cls.__name__}.{method.name} is part of every state machine: give the method another name"
             )
         if method.name != name:
             raise MachineRefused(

@@ -499,7 +499,7 @@ def _as_command(function: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap a method so that it runs as a transaction even when it is called directly, as in a unit test."""
 
     @functools.wraps(function)
-    def run(self: SqlMachine, *args: Any, **kwargs: Any) -> Any:
+    def run(self: SqlMachine, /, *args: Any, **kwargs: Any) -> Any:
         # `session_ended` gets its context as the second argument.
         passed_context = (
             next((argument for argument in args if isinstance(argument, Context)), None) or Context()
@@ -531,7 +531,7 @@ def _as_query(function: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap a method so that it runs read-only even when it is called directly."""
 
     @functools.wraps(function)
-    def run(self: SqlMachine, *args: Any, **kwargs: Any) -> Any:
+    def run(self: SqlMachine, /, *args: Any, **kwargs: Any) -> Any:
         return self.db.query(lambda: function(self, *args, **kwargs))
 
     run._raw = function  # type: ignore[attr-defined]

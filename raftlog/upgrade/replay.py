@@ -21,7 +21,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.builtin.timer_table import command_to_fire
 from raftlog.machine.calls import decode_result
 from raftlog.machine.code.stored_names import stored_names
-from raftlog.machine.errors import MachineError
+from raftlog.machine.errors import MachineError, sent_values
 from raftlog.machine.event import Emitted, Event
 from raftlog.machine.invalid_defaults import lenient_decoder
 from raftlog.machine.key_routes import Route, keys_in_state, route_of
@@ -316,7 +316,7 @@ def _result_leaves(
         yield from leaves(decode_result(method, result), "", typed_dicts)
     except MachineError as error:
         yield "", type(error).__name__
-        for name, value in zip(error._fields, error.values, strict=True):
+        for name, value in zip(error._fields, sent_values(error), strict=True):
             yield from leaves(value, f".{name}", typed_dicts)
     except ValueError as error:
         yield "", f"what its annotation does not allow: {error}"

@@ -2,6 +2,9 @@
 
 from typing import Any
 
+_ARGS = vars(BaseException)["args"]
+"""The arguments of an exception, even if its class has a field `args`."""
+
 
 class Portable(BaseException):
     """A base class for exceptions that can be pickled, whatever arguments their `__init__` takes.
@@ -18,10 +21,10 @@ class Portable(BaseException):
     """
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _rebuild, (type(self), self.args), self.__dict__
+        return _rebuild, (type(self), _ARGS.__get__(self)), self.__dict__
 
 
 def _rebuild[E: BaseException](kind: type[E], args: tuple[Any, ...]) -> E:
     error = kind.__new__(kind, *args)
-    error.args = args  # `OSError`, a base of `TimeoutError`, leaves them to `__init__`
+    _ARGS.__set__(error, args)  # `OSError`, a base of `TimeoutError`, leaves them to `__init__`
     return error

@@ -12,6 +12,7 @@ from jepsen_like import SimulatedClient, simulate
 from jepsen_like.check import check_fenced_lock
 from raftlog import CallUnknown, Context
 from raftlog.core.ids import META_GROUP
+from raftlog.machine.errors import sent_values
 from statemachines import lock
 from statemachines.lock import (
     Crowded,
@@ -292,7 +293,7 @@ def test_locks_of_an_ended_session_are_free_before_they_are_removed(
             try:
                 answers.append(getattr(each, method)(context, *calls[method]))
             except (Held, NotHeld) as error:
-                answers.append((type(error), error.values))
+                answers.append((type(error), sent_values(error)))
         assert answers[0] == answers[1], f"{method} {calls[method]} at {time}"
         if random.random() < 0.08:
             assert locks.session_ended(session, context) == plain.session_ended(session, context)

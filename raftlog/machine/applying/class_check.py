@@ -20,6 +20,7 @@ from raftlog.machine.code.fingerprint import always_imported
 from raftlog.machine.code.sources import BUNDLED
 from raftlog.machine.method import Method
 from raftlog.machine.protocols import KeepsFiles
+from raftlog.machine.reserved_names import check_reserved_names
 from raftlog.machine.saving.attributes import attributes_of
 from raftlog.machine.saving.strategy import SNAPSHOT_METHODS, unsaved_attributes
 from raftlog.machine.serialization import MachineRefused
@@ -56,6 +57,7 @@ def check_class(make: Callable[[], StateMachine]) -> None:
     """
     if isinstance(make, type) and make.__module__.partition(".")[0] in BUNDLED:
         return
+    check_reserved_names(make if isinstance(make, type) else type(make()), make)
     code = _ClassCode(make)
     rules = (_unannotated_attributes, _unsaved_initial_values, _changed_class_objects, _changed_globals)
     first_by_text: dict[str, Violation] = {}

@@ -80,7 +80,7 @@ class MistypedFields:
                 if isinstance(machine, type) or is_atomic(type(machine)):
                     self._raise_with_lines(error)
                 elif problem := self._repair(machine, has_failed=True):
-                    error.add_note(problem)
+                    BaseException.add_note(error, problem)  # a declared error may have a field `add_note`
             raise
         else:
             if self._classes:

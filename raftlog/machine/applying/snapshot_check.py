@@ -117,8 +117,8 @@ def check_restorable(make: Callable[[], StateMachine]) -> None:
     A class with its own `write` is not tested here, but only when it takes real snapshots.
 
     Raises:
-        MachineRefused: a snapshot would lose or change something, a handler would not run, or a member shadows
-            one that raftlog needs. The message says how to fix the class.
+        MachineRefused: a snapshot would lose or change something, or a handler would not run. The message says how
+            to fix the class.
     """
     if not callable(make):
         raise MachineRefused(
@@ -126,8 +126,16 @@ def check_restorable(make: Callable[[], StateMachine]) -> None:
         )
     if isinstance(make, type) and not issubclass(make, StateMachine):
         raise MachineRefused(f"{make.__name__} is no state machine: make it a subclass of raftlog.Machine")
-    if isinstance(make, type):
-        check_reserved_names(make)
+    try:
+        _check_initial_snapshot(make)
+    except Exception:
+        # An old class that works despite a reserved name must load, so `check_class` is what rejects the name.
+        if isinstance(make, type):
+            check_reserved_names(make, make)
+        raise
+
+
+def _check_initial_snapshot(make: Callable[[], StateMachine]) -> None:
     applier = Applier(make)
     check_handler_modules(applier.class_versions.newest)
     if not (isinstance(applier.machine, Machine) and applier.machine._state):

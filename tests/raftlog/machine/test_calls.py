@@ -1,8 +1,10 @@
 """Calls of a client: results become values or exceptions, and arguments given as JSON are checked."""
 
 import msgspec
+import pydantic
 import pytest
 
+from raftlog import InvalidArgument, Machine, command
 from raftlog.machine.builtin.sessions import LOST, Sessions
 from raftlog.machine.call_errors import (
     SESSION_LOST,
@@ -19,7 +21,6 @@ from raftlog.machine.call_errors import (
     Skipped,
 )
 from raftlog.machine.calls import decode_result, encode_call, method_named, version_of
-from raftlog.machine.method import command
 from raftlog.machine.older_json import decode_arguments, result_json
 from raftlog.machine.result import Kind, Result, refusal
 from statemachines.counter import Counter
@@ -154,3 +155,35 @@ def test_a_lost_session_is_a_certain_failure_only_for_a_command_sent_once() -> N
         decode_result(Counter.add, LOST)
     with pytest.raises(SessionLost, match="it has not happened"):
         decode_result(Counter.add, SESSION_LOST)
+
+
+class Parcel(pydantic.BaseModel):
+    weight: int
+    label: str
+
+
+class Post(Machine):
+    @command
+    def send(
+        self, to: str, count: int = 0, parcel: Parcel | None = None, tags: frozenset[str] = frozenset()
+    ) -> None: ...
+
+    @command
+    def insure(self, to: str, cents: pydantic.PositiveInt) -> None: ...
+
+
+@pytest.mark.parametrize(
+    "method, named",
+    [
+        (Post.send, {"to": "\ud800"}),
+        (Post.send, {"count": 10**30}),
+        (Post.send, {"count": -(2**63) - 1}),
+        (Post.send, {"parcel": Parcel(weight=10**30, label="")}),
+        (Post.send, {"tags": frozenset({"\udfff", "a"})}),
+        (Post.insure, {"cents": 10**30}),
+    ],
+)
+def test_a_value_that_cannot_be_sent_is_an_invalid_argument(method, named):
+    with pytest.raises(InvalidArgument) as caught:
+        encode_call(method, **{"to": "ada"} | named)
+    assert [caught.value.path.partition(".")[0].partition("[")[0]] == list(named)

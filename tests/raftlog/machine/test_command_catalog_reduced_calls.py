@@ -10,7 +10,7 @@ from raftlog.core.entry import Command
 from raftlog.core.versions import LEVEL
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.command_catalog import downgrade_call, encode_catalog, unknown_part
-from raftlog.machine.errors import encode_error, error_decoder
+from raftlog.machine.errors import encode_error, error_decoder, sent_values
 from raftlog.machine.result import UnknownCallRefusal
 
 
@@ -96,9 +96,9 @@ def test_an_error_of_an_earlier_class_lacks_a_new_field() -> None:
 
     earlier, later = full(n=int), full(n=int, most=int)
     read = error_decoder([later], "Shop.put")(encode_error(earlier(3), LEVEL))
-    assert read.values == (3, 5)
+    assert sent_values(read) == (3, 5)
     again = error_decoder([earlier], "Shop.put")(encode_error(later(3, 7), LEVEL))
-    assert again.values == (3,)
+    assert sent_values(again) == (3,)
 
 
 class Add(msgspec.Struct, tag=True):

@@ -5,12 +5,14 @@ import pickle  # noqa: TID251 - as process pools do
 from dataclasses import KW_ONLY, InitVar, dataclass, field
 from typing import Any, ClassVar
 
+import msgspec
 import pytest
 
-from raftlog import Machine, MachineError, command, encode_call
+from raftlog import Context, Machine, MachineError, command, encode_call
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.calls import decode_result
+from raftlog.machine.errors import sent_values
 from raftlog.machine.older_json import result_json
 from raftlog.machine.result import Kind
 from raftlog.machine.serialization import MachineRefused
@@ -114,7 +116,7 @@ RAISED: list[MachineError] = [
 
 def visible_parts(error: MachineError) -> tuple[Any, ...]:
     data = {name: value for name, value in vars(error).items() if name != "_given"}
-    return type(error), str(error), repr(error), error._fields, error.values, data
+    return type(error), str(error), repr(error), error._fields, sent_values(error), data
 
 
 def machine_that_raises(error: MachineError, *declared: type[MachineError]) -> type[Machine]:
@@ -180,3 +182,23 @@ def test_errors_that_cannot_be_encoded_are_refused_when_the_machine_is_defined()
             machine_that_raises(error)
     with pytest.raises(TypeError, match="Bare takes one sentence: annotate its fields"):
         Bare("tea", 3)
+
+
+@pytest.mark.parametrize("field, before", [("values", None), ("cls", None), ("args", ["t", "e", "a"])])
+def test_a_field_that_collided_with_a_member_of_exceptions_replays_as_it_ran(field, before):
+    wrong = type("Wrong", (MachineError,), {"__annotations__": {field: str}})
+
+    class Shop(Machine):
+        @command(errors=[wrong])
+        def fail(self) -> None:
+            raise wrong(**{field: "tea"})
+
+    def sent_at(level):
+        return msgspec.msgpack.decode(Shop().apply(encode_call(Shop.fail), Context(level=level)).body)[1]
+
+    assert sent_at(12) == "tea"
+    if before is None:
+        with pytest.raises(TypeError, match="after the cluster's upgrade"):
+            sent_at(11)
+    else:
+        assert sent_at(11) == before

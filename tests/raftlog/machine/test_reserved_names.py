@@ -1,14 +1,30 @@
 """A helper or attribute that shadows a member which raftlog uses is named at the start; a real override is not."""
 
+import inspect
 import warnings
 from functools import wraps
+from typing import ClassVar, override
 
 import pytest
 
-from raftlog import Context, Machine, MachineRefused, check_machine, command, query
+from raftlog import (
+    Context,
+    Machine,
+    MachineError,
+    MachineRefused,
+    SqlMachine,
+    check_machine,
+    command,
+    encode_call,
+    query,
+)
+from raftlog.machine import protocols
+from raftlog.machine.applying.class_check import check_class
 from raftlog.machine.applying.snapshot_check import check_restorable
 from raftlog.machine.result import Kind, Result
 from raftlog.server.machine_loader import SHORT_NAMES, load_machine
+from statemachines.kv import KeyValue
+from statemachines.lists import Lists
 
 COMMAND = "    @command\n    def add(self) -> int: return 1\n"
 QUERY = "    @query\n    def read(self) -> int: return 1\n"
@@ -24,17 +40,50 @@ def passing_on(function):
 
 def shop(members, *, bases="Machine", methods=COMMAND + QUERY, before=""):
     names = {each.__name__: each for each in (Context, Kind, Machine, Result, command, query, passing_on)}
-    names["__name__"] = __name__
+    names |= {"__name__": __name__, "override": override, "ClassVar": ClassVar}
+    names |= {"SqlMachine": SqlMachine, "KeyValue": KeyValue, "Lists": Lists}
     body = "".join(f"    {line}\n" for line in members.splitlines())
     exec(f"{before}\nclass Shop({bases}):\n{methods}{body}", names)  # noqa: S102
     return names["Shop"]
 
 
-def warnings_of(machine):
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
+def serve(machine):
+    with warnings.catch_warnings(action="error"):
         check_restorable(machine)
-    return [str(each.message) for each in caught]
+        check_class(machine)
+
+
+def own_names():
+    optional = [each for each in vars(protocols).values() if getattr(each, "_is_protocol", False)]
+    owners = (*shop("").__mro__[:-1], *(each for each in optional if each.__module__ == protocols.__name__))
+    names = {name for owner in owners for name in (*vars(owner), *inspect.get_annotations(owner, format=4))}
+    return sorted(name for name in names - {"add", "read", "_abc_impl"} if not name.startswith("__"))
+
+
+USES = {
+    "helper": ("def {0}(self, text: str, count: int = 0): return 7", "self.{0}('tea')"),
+    "helper without parameters": ("def {0}(self): return 7", "self.{0}()"),
+    "state": ("{0}: int = 7", "self.{0}"),
+    "state without a default": ("{0}: int\ndef __init__(self): self.{0} = 7", "self.{0}"),
+    "command": ("@command\ndef {0}(self, hours: int = 0) -> int: return 7", "self.{0}()"),
+}
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("use", USES)
+def test_each_name_of_ours_works_or_is_rejected_by_name(use):
+    members, expression = USES[use]
+    for name in own_names():
+        methods = f"    @command\n    def add(self) -> int: return {expression.format(name)}\n{QUERY}"
+        try:
+            serve(machine := shop(members.format(name), methods=methods))
+        except MachineRefused as error:
+            reason = str(error)
+        else:
+            assert machine().add() == 7, name
+            assert machine().apply(encode_call(machine.add), Context()) == Result(Kind.OK, b"\x07"), name
+            continue
+        assert name in reason
 
 
 @pytest.mark.parametrize("bases", ["Machine", "Machine, atomic=True"])
@@ -44,55 +93,72 @@ def warnings_of(machine):
         ("check", "def check(self, key): ..."),
         ("check", "@staticmethod\ndef check(key, value): ..."),
         ("check", "check = True"),
+        ("check", "@passing_on\ndef check(self, key): ..."),
         ("apply", "def apply(self, discount): ..."),
         ("apply", "def apply(self, discount: int, total: int) -> int: ..."),
         ("apply_run", "def apply_run(self): ..."),
         ("_queries", "_queries: int = 0"),
         ("name", "def name(self): ..."),
+        ("name", "name: str = 'unnamed'"),
+        ("version", "version: int = 1"),
         ("_state", "_state: str = 'open'"),
         ("_state", "def __init__(self): self._state = {}"),
+        ("_state", "def _state(self): ...\ndef total(self): return self._state()"),
         ("_commands", "_commands: list[str]\ndef __init__(self): self._commands = []"),
+        ("query", "def query(self): ..."),
+        ("query", "def query(self, query: str) -> list[str]: ..."),
+        ("query", "query: str\ndef __init__(self): self.query = ''"),
+        ("query", "def query(self, text): return []"),
+        ("method_of", "def method_of(self): ..."),
+        ("session_ended", "def session_ended(self, user): ..."),
+        ("shift_times", "def shift_times(self, hours): ..."),
+        ("attach_log_clock", "@command\ndef attach_log_clock(self, clock: int) -> None: ..."),
+        ("_discard", "def _discard(self, item): ..."),
+        ("_parts", "def _parts(self): ..."),
     ],
 )
-def test_a_member_that_breaks_all_commands_or_all_queries_is_rejected(name, members, bases):
+def test_a_member_that_replaces_one_of_ours_is_rejected(name, members, bases):
     machine = shop(members, bases=bases)  # the code in an old log stays importable
     with pytest.raises(MachineRefused, match=rf"Shop\.{name} has the name of .*: rename"):
-        check_restorable(machine)
+        serve(machine)
 
 
 @pytest.mark.parametrize(
-    "name, members",
+    "bases, members, text",
     [
-        ("query", "def query(self): ..."),
-        ("query", "def query(self, text: str) -> list[str]: ..."),
-        ("query", "query: str\ndef __init__(self): self.query = ''"),
-        ("query", "def query(self, text): return []"),
-        ("check", "@passing_on\ndef check(self, key): ..."),
-        ("method_of", "def method_of(self): ..."),
-        ("session_ended", "def session_ended(self, user): ..."),
-        ("shift_times", "def shift_times(self, start, end): ..."),
-        ("_discard", "def _discard(self, item): ..."),
-        ("_parts", "def _parts(self): ..."),
-        ("_state", "def _state(self): ...\ndef total(self): return self._state()"),
+        ("SqlMachine", "def db(self): ...", "Shop.db has"),
+        ("SqlMachine", "def _open_database(self, path): ...", "Shop._open_database has"),
+        ("KeyValue", "def _remove(self, item): ...", "Shop._remove has"),
+        ("KeyValue, Lists", "", "as in `txn = Lists.txn`"),
     ],
 )
-def test_other_shadowing_gets_a_warning(name, members):
-    (warning,) = warnings_of(shop(members))
-    assert warning.startswith(f"Shop.{name} has the name of")
+def test_the_members_of_ready_made_bases_are_reserved_too(bases, members, text):
+    with pytest.raises(MachineRefused, match=text):
+        serve(shop(members, bases=bases, methods=COMMAND))
 
 
-def test_a_class_without_queries_keeps_running_with_a_helper_named_query():
-    assert len(warnings_of(shop("def query(self): ...", methods=COMMAND))) == 1
+def test_the_class_of_a_backup_or_an_archive_loads_despite_a_reserved_name():
+    machine = shop("def query(self): ...")
+    check_restorable(machine)
+    assert machine().apply(encode_call(machine.add), Context()).kind is Kind.OK
 
 
-def test_a_helper_of_a_mixin_is_found_on_either_side_of_machine():
-    mixin = "class Rules:\n    def check(self, key): ..."
+@pytest.mark.parametrize("bases", ["Rules, Machine", "Machine, Rules"])
+def test_a_helper_of_a_mixin_is_found_on_either_side_of_machine(bases):
     with pytest.raises(MachineRefused, match=r"Rules\.check has the name"):
-        check_machine(shop("", bases="Rules, Machine", before=mixin))
-    (warning,) = warnings_of(
-        shop("", bases="Machine, Rules", before=mixin)
-    )  # its calls reach `Machine.check`
-    assert warning.startswith("Rules.check has the name")
+        check_machine(shop("", bases=bases, before="class Rules:\n    def check(self, key): ..."))
+
+
+def test_a_private_field_of_every_error_is_rejected():
+    class Wrong(MachineError):
+        _sentence: str
+
+    class Shop(Machine):
+        @command(errors=[Wrong])
+        def add(self) -> None: ...
+
+    with pytest.raises(MachineRefused, match=r"Wrong\._sentence has the name"):
+        serve(Shop)
 
 
 @pytest.mark.parametrize("bases", ["Machine", "Machine, atomic=True"])
@@ -100,24 +166,32 @@ def test_a_helper_of_a_mixin_is_found_on_either_side_of_machine():
     "members",
     [
         "def check(self, body, *, query=False): return None",
-        "def check(self, data, query=False): return None",
+        "@override\ndef check(self, data, query=False): return None",
         "def check(self, *args, **kwargs): return super().check(*args, **kwargs)",
-        "def apply(self, data, context): return super().apply(data, context)",
+        "@override\ndef apply(self, data, context): return super().apply(data, context)",
         "@passing_on\ndef apply(self, command, context): return self.run(command, context)",
-        "def query(self, body) -> bytes: return Result(Kind.OK)",
-        "def query(self, body) -> 'Result': return self.answer(body)",
+        "def query(self, query: bytes) -> 'Result': return self.answer(query)",
         "def session_ended(self, id, _): ...",
-        "def _leave_out(self, gap): ...",
+        "def shift_times(self, gap): ...",
+        "name = 'Store'\nversion: ClassVar[int] = 2",
         "_dropped: int = 0",
         "_parts: list[int]\ndef __init__(self): self._parts = []",
         "def is_open(self, door): return door._state() and self._state.names",
     ],
 )
-def test_overrides_and_harmless_names_pass_in_silence(members, bases):
-    assert warnings_of(shop(members, bases=bases)) == []
+def test_overrides_and_harmless_names_are_served(members, bases):
+    machine = shop(members, bases=bases)
+    serve(machine)
+    assert machine().add() == 1
+
+
+def test_a_choice_between_two_bases_is_served():
+    machine = shop("txn = Lists.txn", bases="KeyValue, Lists", methods="")
+    serve(machine)
+    assert machine.txn is Lists.txn
 
 
 @pytest.mark.medium
 @pytest.mark.parametrize("spec", SHORT_NAMES.values())
-def test_a_subclass_of_a_ready_made_state_machine_passes_in_silence(spec):
-    assert warnings_of(type("Mine", (load_machine(spec),), {"__module__": __name__})) == []
+def test_a_subclass_of_a_ready_made_state_machine_is_served(spec):
+    serve(type("Mine", (load_machine(spec),), {"__module__": __name__}))

@@ -371,8 +371,8 @@ def test_a_helper_of_init_may_set_a_setting(define):
     members = """
 def __init__(self, limit=1):
     super().__init__()
-    self._set(limit)
-def _set(self, limit):
+    self._set_limit(limit)
+def _set_limit(self, limit):
     self.limit = limit
 """
     check_class(functools.partial(define("return self.limit", members, "KeyValue"), 5))
