@@ -9,5 +9,5 @@
 - `file_hashes`: reads files in folders and zip files.
 - `stored_names`: the names under which a class stores its values.
 - `data_flow`: the attributes and globals that a class reads and changes.
-- `handler_modules`: finds handlers that would not run.
+- `handler_modules`: rejects handlers that would not run.
 """

@@ -1,4 +1,4 @@
-"""A handler in its own module runs if the class's code imports that module, and is reported otherwise."""
+"""A handler in its own module runs if the class's code imports that module, and is rejected otherwise."""
 
 import importlib
 import sys
@@ -29,12 +29,20 @@ async def confirm(order: Ordered) -> None: ...
 FLAT = {"hm_orders": ORDERS, "hm_mails": MAILS.format("hm_orders")}
 PACKAGE = {"hm_shop/__init__": "", "hm_shop/orders": ORDERS, "hm_shop/mails": MAILS.format(".orders")}
 
+CONFIRM = "async def confirm(order): ..."
+SPELLINGS = [
+    f"import raftlog as r, hm_orders as o\n@r.handler(o.Orders, name='mail')\n{CONFIRM}",
+    f"from raftlog import handler as on\nfrom hm_orders import Orders as O\n@on(machine=O)\n{CONFIRM}",
+    f"from raftlog import *\nfrom hm_orders import *\nif True:\n  @handler(Orders)\n  {CONFIRM}",
+    f"from raftlog import handler\nfrom hm_orders import Orders\n{CONFIRM}\nhandler(Orders)(confirm)",
+]
+
 
 @pytest.fixture
 def load(tmp_path, monkeypatch):
     def load(files, *modules):
         for name, text in files.items():
-            (tmp_path / name).parent.mkdir(exist_ok=True)
+            (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
             (tmp_path / f"{name}.py").write_text(text)
         monkeypatch.syspath_prepend(tmp_path)
         return [importlib.import_module(module) for module in modules][-1].Orders
@@ -65,14 +73,16 @@ def test_an_imported_handler_belongs_to_the_code(load, files, modules):
         (FLAT, "hm_orders"),
         (FLAT | {"hm_orders": ORDERS + "def later():\n    import hm_mails"}, "hm_orders"),
         (PACKAGE, "hm_shop.orders"),
+        (PACKAGE | {"hm_shop/mails": "", "hm_mails": MAILS.format("hm_shop.orders")}, "hm_shop.orders"),
+        ({"hm_orders": ORDERS, "hm_jobs/daily/mails": MAILS.format("hm_orders")}, "hm_orders"),
+        (FLAT | {"hm_api": "from hm_orders import *", "hm_mails": MAILS.format("hm_api")}, "hm_orders"),
+        *((FLAT | {"hm_mails": text}, "hm_orders") for text in SPELLINGS),
     ],
 )
-def test_a_handler_that_nothing_imports_is_reported_with_its_line(load, files, module):
-    with pytest.warns(
-        RuntimeWarning, match=r"confirm of Orders would never run.*`import \S+mails`"
-    ) as caught:
+def test_a_handler_that_nothing_imports_is_rejected_with_its_line(load, files, module):
+    message = r"confirm of Orders would never run.*`import \S+mails`.*mails.py, line \d"
+    with pytest.raises(MachineRefused, match=message):
         check_restorable(load(files, module))
-    assert [(each.filename[-8:], each.lineno) for each in caught] == [("mails.py", 6)]
 
 
 def test_a_handler_that_only_this_process_imports_harms_no_client_but_cannot_be_served(load):
@@ -81,13 +91,19 @@ def test_a_handler_that_only_this_process_imports_harms_no_client_but_cannot_be_
         check_restorable(orders)
 
 
-def test_the_handlers_of_a_namesake_are_not_reported(load):
+def test_namesakes_tests_and_other_projects_are_ignored(load):
     files = {
         "hm_orders": ORDERS,
         "hm_old": ORDERS,
         "hm_mails": MAILS.format("hm_old"),
+        "test_hm": MAILS.format("hm_orders"),
+        "build/lib/hm_mails": MAILS.format("hm_orders"),
+        "v1/hm_orders": ORDERS,
+        "v1/hm_mails": MAILS.format("hm_orders"),
+        "hm_foreign": MAILS.format("hm_orders").replace("raftlog", "elsewhere"),
+        "hm_loop": MAILS.format("hm_loop"),
         "hm_broken": "\n@handler(",
     }
     orders = load(files, "hm_orders")
-    check_restorable(orders)  # a warning would fail the test
+    check_restorable(orders)
     assert not handlers_of(orders)
