@@ -43,7 +43,7 @@ class QueryWatch[R_co]:
     - Each result is that of a committed state, and none is older than the one before. If a query merges shards, that
       holds for each shard's part.
     - Results may be skipped, but the last one always arrives. A watch that nobody reads holds at most one.
-    - Passing time does not rerun a query, so one that reads a clock may keep its result until a write.
+    - A query that has read a clock is rerun as time passes, up to four times a second.
     - A declared error is yielded as a result.
     - Without a node that reaches a quorum, iteration raises `CallFailed` within the client's deadline plus 8 seconds.
       An undeclared exception raises `MachineFault`. After either error, you may go on iterating. The first result
