@@ -134,7 +134,7 @@ async def _reach_time(node: Node, replica: Replica, target: Micros | None) -> Gr
 
     def next_timer() -> Micros | None:
         timers = applier.timers
-        first = next(timers.in_order(), None)
+        first = next(timers.running_in_order(), None)
         return None if first is None else timers.log_time_of(first) - timers.left_out
 
     # The gap before this term is known only once an entry of the term is applied.

@@ -117,6 +117,11 @@ _PUT_ERRORS = KeyTooLong, NoSuchLease, NoSession, ConflictingExpiry, TooLarge, U
 _PAST_ERRORS = NoHistory, NotKept
 
 
+_HISTORY_TIMER = "KeyValue.history"
+_RECLAIM_TIMER = "KeyValue.reclaim"
+_LEASE_TIMER = "KeyValue.lease"
+
+
 class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     """An ordered map from str to bytes that emits a `Changed` event for every change.
 
@@ -162,6 +167,8 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     """The objects that change in place, so that a subclass's failed command can be rolled back."""
     _keyed_state: ClassVar[tuple[str, ...]] = ("_items", "_keys")
     """Checked like `ByKey` attributes, because the commands of a subclass can store any key."""
+    _raftlog_shared_timers: ClassVar[tuple[str, ...]] = (_HISTORY_TIMER, _RECLAIM_TIMER)
+    """The timers that a restore must not hold, because they also serve later writes."""
     allow_bypass: ClassVar[bool] = False
     """Set this in a subclass to allow transactions and the like, although they bypass its `put` or `delete`."""
     _reclaimed_per_command: ClassVar[int] = 1000
@@ -547,7 +554,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         the limits needs the role `write` for the whole store; the roles for a key also cover its past.
 
         Snapshots and backups include the history. After a restore, the lost versions raise `NotKept`, and so do the
-        times between the backup's last change and the restore. The age limit then waits for `raftlog timers resume`.
+        times between the backup's last change and the restore.
 
         Example:
             await client.call(KeyValue.keep_history, HistoryLimits(versions=100_000))
@@ -984,6 +991,8 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             self._expire_after(context, put.key, put.ttl)
         elif put.lease is not None:
             self.__attach(put.key, put.lease)
+            if context.level >= _HELD_TIMERS_LEVEL:  # a restore may have held the lease's timer
+                self.__end_lease_at(context, put.lease, self.__leases[put.lease].deadline)
         elif put.session:
             self.__attach(put.key, -context.session)
 
@@ -1168,15 +1177,12 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         return self.__leases[id]
 
     def __extend_lease(self, context: Context, id: int) -> None:
-        lease = self.__leases[id]
-        context.call_after(
-            timedelta(milliseconds=lease.ttl),
-            KeyValue.kv_expire_lease,
-            id,
-            name=f"{_LEASE_TIMER} {id}",
-            keep_on_error=True,
-        )
-        lease.deadline = context.monotonic + lease.ttl * 1000
+        self.__end_lease_at(context, id, context.monotonic + self.__leases[id].ttl * 1000)
+
+    def __end_lease_at(self, context: Context, id: int, deadline: int) -> None:
+        delay, name = timedelta(microseconds=deadline - context.monotonic), f"{_LEASE_TIMER} {id}"
+        context.call_after(delay, KeyValue.kv_expire_lease, id, name=name, keep_on_error=True)
+        self.__leases[id].deadline = deadline
 
     def __attach(self, key: str, id: int) -> None:
         if id not in self.__leases:  # the first key of a session
@@ -1374,18 +1380,17 @@ _ONE_KEY_ROLLBACK_LEVEL = 10
 """The first level with `roll_back_key`."""
 _KEPT_EXPIRY_LEVEL = 10
 """The first feature level at which a value keeps its expiry if a subclass's `_write` raises."""
+_HELD_TIMERS_LEVEL = 12
+"""The first feature level at which a restore holds only the timers of its backup."""
 _DEFAULT_QUOTA = Quota(DEFAULT_QUOTA, is_default=True)
 _TIMER_OVERHEAD = 800
 """The bytes that a TTL or a lease counts towards the quota."""
 _KEYS_IN_STEP = 500
 _ERASURE_OVERHEAD = 120
 _MIN_TRIM_INTERVAL = 1_000_000
-_HISTORY_TIMER = "KeyValue.history"
 _MAX_BULK_EVENT = 2 * MAX_KEY + ITEM_OVERHEAD
 _BUSY_ENTRY_BYTES = 1 << 20
 """The size of an entry's events from which its commands delete keys in bulk, so that other clients do not wait."""
-_RECLAIM_TIMER = "KeyValue.reclaim"
-_LEASE_TIMER = "KeyValue.lease"
 _SHORT_KEY = MAX_KEY // 4
 """The key length in characters up to which no size check is needed, as UTF-8 uses at most 4 bytes each."""
 

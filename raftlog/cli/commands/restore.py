@@ -296,7 +296,7 @@ def _make_nodes(
                 f"start it with `{typed_command()} cluster --dir {shlex.quote(str(directory))}{flags}`"
             )
     if timers_held := any(group.has_timers for group in contents.groups):
-        next_step += f". The backup has pending timers: none runs until `{typed_command()} timers resume`"
+        next_step += f". The backup has pending timers, which wait for `{typed_command()} timers resume`"
     if any(group.has_unhandled_events for group in contents.groups):
         next_step += (
             f". The backup has unhandled events: their handlers wait for `{typed_command()} handlers resume`"

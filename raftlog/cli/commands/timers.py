@@ -39,12 +39,24 @@ def list_(invocation: Invocation, limit: int) -> None:
     count = sum(count for count, _ in pending.values())
     timers = [(name, timer) for name, (_, first) in pending.items() for timer in first]
     rows = [
-        {"due": _date(timer.due), "machine": name, "method": timer.method, "name": timer.name}
+        {
+            "due": _date(timer.due),
+            "machine": name,
+            "method": timer.method,
+            "name": timer.name,
+            "held": timer.is_held,
+        }
         for name, timer in sorted(timers, key=lambda named_timer: named_timer[1].due)[:limit]
     ]
     table = Table("due", "machine", "command", "name", box=None, pad_edge=False)
     for row in rows:
-        table.add_row(*(Text(printable(value or "")) for value in row.values()))
+        cells = (
+            f"{row['due']} (held)" if row["held"] else row["due"],
+            row["machine"],
+            row["method"],
+            row["name"],
+        )
+        table.add_row(*(Text(printable(str(cell or ""))) for cell in cells))
     invocation.report(
         {"pending": count, "first": rows}, *([table] if rows else []), _pending(count), failed=failed
     )
@@ -53,10 +65,10 @@ def list_(invocation: Invocation, limit: int) -> None:
 @command.command()
 @click.pass_obj
 def resume(invocation: Invocation) -> None:
-    """Resume the timers of a restored cluster. Overdue timers run immediately.
+    """Let the timers of a restored backup run. Overdue timers run immediately.
 
-    A restore pauses timers because they may already have run in the old cluster after the backup was taken. On any
-    other cluster this command changes nothing. Without --machine it applies to all state machines.
+    A restore holds the backup's timers, because they may already have run in the old cluster. Later timers run without
+    this command, and on any other cluster it changes nothing. Without --machine it applies to all state machines.
 
     The time between the backup and the start of the restored cluster does not count towards a timer, unless the timer
     was set with trust_clock. The command needs the write role for the whole cluster.

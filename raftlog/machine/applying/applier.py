@@ -500,8 +500,10 @@ class Applier:
         self._entry = None
         runner.commands = ()
         if entry.kind is EntryKind.MEMBERSHIP:
-            level = self.versions.level
-            self.migrations.adopt(decode_membership(entry.payload).versions, entry.index)
+            level, membership = self.versions.level, decode_membership(entry.payload)
+            self.migrations.adopt(membership.versions, entry.index)
+            if runner.seal is None and runner.tables.timers.is_unsorted_backup(membership.restored_at):
+                runner.hold_timers()  # the backup is of an earlier release
             self.migrations.repair_timers(level, entry)
         elif (change := runner.seal_change) is not None:
             runner.seal_change = None

@@ -13,6 +13,7 @@ from raftlog.core.entry import OWN_NODE, Command
 from raftlog.core.ids import GroupId, Index, Micros
 from raftlog.core.versions import (
     COMMANDS_ARE_ATOMIC,
+    HOLDS_RESTORED_TIMERS,
     JUDGES_FINAL_STATE,
     KNOWS_CALLERS,
     REMEMBERS_ROLLBACKS,
@@ -454,8 +455,15 @@ class CommandRunner:
             self.on_fault(FaultReport(context.index, context.ordinal, method, error, has_caller=False))
 
     def begin_history(self) -> None:
-        """Call `StateMachine.begin_history` in an entry without commands. Raises ApplyStopped."""
+        """Hold the timers and call `StateMachine.begin_history`, in an entry without commands. Raises ApplyStopped."""
+        self.hold_timers()  # first, because the hook may set new timers
         self._run_hook("begin_history")
+
+    def hold_timers(self) -> None:
+        """Let the pending timers wait for an operator, except those that a ready-made class shares with new work."""
+        if self.context.level >= HOLDS_RESTORED_TIMERS:
+            shared = getattr(unwrapped_class(type(self.machine)), "_raftlog_shared_timers", ())
+            self.tables.timers.hold(self.context.index, shared)
 
     def repair_timers(self) -> None:
         """Let a state machine that `RepairsTimers` do so, after the commands of an entry. Raises ApplyStopped."""

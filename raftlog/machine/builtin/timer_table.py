@@ -5,8 +5,8 @@ the timers.
 """
 
 import heapq
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import islice, takewhile
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from itertools import chain, islice, takewhile
 from typing import Annotated, Any, Final, TypeAlias
 
 import msgspec
@@ -46,6 +46,8 @@ class PendingTimer(msgspec.Struct, frozen=True):
     """The log time at which the timer is due, unless time without a leader delays it."""
     method: str
     """The name of the command that the timer runs; empty for a byte-level state machine."""
+    is_held: bool = False
+    """Whether the timer is from a backup, and waits for `resume`."""
 
 
 class Timers(Machine):
@@ -55,7 +57,7 @@ class Timers(Machine):
     once, however often and by whichever leader `fire` is proposed, and only if it is due at that position in the
     log.
 
-    Invariants: each timer is in `_by_key` and in one of the two sorted lists; `since` and `_numbers` are 0 while
+    Invariants: each timer is in `_by_key` and in one of the two queues; `since` and `_numbers` are 0 while
     the table is empty.
     """
 
@@ -64,12 +66,13 @@ class Timers(Machine):
 
     def __init__(self) -> None:
         self._by_key: dict[TimerKey, Timer] = {}
-        self._by_monotonic: SortedList[Timer] = SortedList()
-        self._by_log_time: SortedList[Timer] = SortedList()
+        self._running = _TimerQueue()
+        self._held = _TimerQueue()
+        """The timers of a backup, which wait for `resume`."""
         self._numbers = 0
         self._fired: Timer | None = None
         self.since: Index = 0
-        """The index since which the table has never been empty, or the index of the last `resume` if that is later."""
+        """The index since which the table has never been empty, or that of a later `hold` or `resume`."""
         self.left_out: Micros = 0
         """The offset of log time from the monotonic clock, which the applier keeps up to date."""
 
@@ -89,7 +92,9 @@ class Timers(Machine):
 
     @command
     def resume(self, context: Context) -> int:
-        """Let the timers of a restored cluster run. Returns how many are pending."""
+        """Let the timers of a backup run. Returns how many timers are pending."""
+        if self._held:
+            self._running, self._held = _TimerQueue(self._by_key.values()), _TimerQueue()
         if self._by_key:
             self.since = context.index
         return len(self._by_key)
@@ -104,6 +109,7 @@ class Timers(Machine):
                 timer.key if isinstance(timer.key, str) else None,
                 self.log_time_of(timer),
                 method_name_in(timer.call),
+                timer in self._held,
             )
             for timer in islice(self.in_order(), limit)
         ]
@@ -127,12 +133,24 @@ class Timers(Machine):
         timer = self._by_key.get(stored_name(name))
         return None if timer is None else timer.due
 
-    def are_held(self, restored_at: Index) -> bool:
-        """Return whether the timers are paused until `resume`, given the cluster's `Membership.restored_at`.
+    @property
+    def held_count(self) -> int:
+        """The number of timers that `hold` has set aside."""
+        return len(self._held)
 
-        Timers from a backup are paused because they may already have run in the original cluster.
+    def is_unsorted_backup(self, restored_at: Index) -> bool:
+        """Return whether the table may have timers of a backup that `hold` has not set aside, so that none may run.
+
+        That is so below `HOLDS_RESTORED_TIMERS`, given the cluster's `Membership.restored_at`.
         """
         return 0 < self.since <= restored_at
+
+    def hold(self, index: Index, exempt: Container[TimerKey]) -> None:
+        """Set the pending timers aside until `resume`, because they may have run in the cluster of their backup."""
+        timers = [*self._running, *self._held]
+        self._running = _TimerQueue(timer for timer in timers if timer.key in exempt)
+        self._held = _TimerQueue(timer for timer in timers if timer.key not in exempt)
+        self.since = index if timers else 0
 
     def log_time_of(self, timer: Timer) -> Micros:
         """Return the log time at which a timer is due, assuming that the leader does not change."""
@@ -140,24 +158,29 @@ class Timers(Machine):
 
     def in_order(self) -> Iterator[Timer]:
         """Iterate over all timers in order of due time."""
-        if not self._by_log_time:
-            return iter(self._by_monotonic)
-        return heapq.merge(
-            self._by_monotonic, self._by_log_time, key=lambda timer: (self.log_time_of(timer), timer.number)
-        )
+        return self._merge(*self._running.lists, *self._held.lists)
+
+    def running_in_order(self) -> Iterator[Timer]:
+        """Iterate over the timers that are not held, in order of due time."""
+        return self._merge(*self._running.lists)
+
+    def _merge(self, *lists: SortedList[Timer]) -> Iterator[Timer]:
+        if len(filled := list(filter(None, lists))) == 1:
+            return iter(filled[0])
+        return heapq.merge(*filled, key=lambda timer: (self.log_time_of(timer), timer.number))
 
     def due_by(self, log_time: Micros, max_count: int) -> list[Timer]:
-        """Return the earliest timers that are due at `log_time`, up to the given count."""
-        due = takewhile(lambda timer: self.log_time_of(timer) <= log_time, self.in_order())
+        """Return the earliest timers that may run at `log_time`, up to the given count."""
+        due = takewhile(lambda timer: self.log_time_of(timer) <= log_time, self.running_in_order())
         return list(islice(due, max_count))
 
     @property
     def first_by_monotonic(self) -> Timer | None:
-        """The earliest timer on the monotonic clock, which stands still while there is no leader."""
-        return self._by_monotonic[0] if self._by_monotonic else None
+        """The earliest running timer on the monotonic clock, which stands still while there is no leader."""
+        return next(iter(self._running.lists[False]), None)
 
     def change(self, change: TimerChange, index: Index) -> None:
-        """Set or cancel a timer on behalf of a command in the entry at `index`."""
+        """Set or cancel a timer on behalf of a command in the entry at `index`. A new timer is never held."""
         if change.name in self._by_key:
             self._remove(change.name)
         if change.call is not None:
@@ -166,13 +189,13 @@ class Timers(Machine):
             key = number if change.name is None else change.name
             timer = Timer(change.due, number, key, change.call, change.trusts_clock, change.version)
             self._by_key[key] = timer
-            self._list_of(timer).add(timer)
+            self._running.add(timer)
 
     def keep(self, owns_call: Callable[[bytes], bool]) -> None:
         """Remove the timers that belong to other children of a split."""
-        self._by_monotonic = SortedList(timer for timer in self._by_monotonic if owns_call(timer.call))
-        self._by_log_time = SortedList(timer for timer in self._by_log_time if owns_call(timer.call))
-        self._by_key = {timer.key: timer for timer in (*self._by_monotonic, *self._by_log_time)}
+        self._running = _TimerQueue(timer for timer in self._running if owns_call(timer.call))
+        self._held = _TimerQueue(timer for timer in self._held if owns_call(timer.call))
+        self._by_key = {timer.key: timer for timer in (*self._running, *self._held)}
         if not self._by_key:
             self.since = self._numbers = 0
 
@@ -183,33 +206,59 @@ class Timers(Machine):
 
     def _remove(self, key: TimerKey) -> None:
         timer = self._by_key.pop(key)
-        self._list_of(timer).remove(timer)
+        (self._held if timer in self._held else self._running).remove(timer)
         if not self._by_key:
             self.since = self._numbers = 0
 
-    def _list_of(self, timer: Timer) -> SortedList[Timer]:
-        return self._by_log_time if timer.trusts_clock else self._by_monotonic
-
     def capture(self) -> object:
         """Return a view of all timers. Only references are copied, at about 20 ms per million timers."""
-        return self.since, self._numbers, [*self._by_monotonic, *self._by_log_time]
+        return self.since, self._numbers, list(self._running), list(self._held)
 
     def write(self, view: Any) -> Iterator[bytes]:
         """Serialize the captured timers in chunks of about 256 KiB. An empty table yields no chunk."""
-        since, numbers, timers = view
-        start = size = 0
-        for end, timer in enumerate(timers, 1):
-            size += len(timer.call) + 64
-            if size >= _CHUNK_BYTES or end == len(timers):
-                yield msgspec.msgpack.encode(_Chunk(since, numbers, timers[start:end]))
-                start, size = end, 0
+        since, numbers, running, held = view
+        for chunk_type, timers in ((_Chunk, running), (_HeldChunk, held)):
+            start = size = 0
+            for end, timer in enumerate(timers, 1):
+                size += len(timer.call) + 64
+                if size >= _CHUNK_BYTES or end == len(timers):
+                    yield msgspec.msgpack.encode(chunk_type(since, numbers, timers[start:end]))
+                    start, size = end, 0
 
     def restore(self, chunks: Iterable[bytes], version: int) -> None:
         for chunk in map(_decode_chunk, chunks):
             self.since, self._numbers = chunk.since, chunk.numbers
             self._by_key.update((timer.key, timer) for timer in chunk.timers)
+            queue = self._held if isinstance(chunk, _HeldChunk) else self._running
             for timer in chunk.timers:
-                self._list_of(timer).add(timer)
+                queue.add(timer)
+
+
+class _TimerQueue:
+    """Timers in order of due time, in one list for each of the two clocks, which drift apart."""
+
+    def __init__(self, timers: Iterable[Timer] = ()) -> None:
+        timers = list(timers)
+        self.lists: tuple[SortedList[Timer], SortedList[Timer]] = (
+            SortedList(timer for timer in timers if not timer.trusts_clock),
+            SortedList(timer for timer in timers if timer.trusts_clock),
+        )
+        """Indexed by `Timer.trusts_clock`."""
+
+    def __len__(self) -> int:
+        return len(self.lists[False]) + len(self.lists[True])
+
+    def __iter__(self) -> Iterator[Timer]:
+        return chain(*self.lists)
+
+    def __contains__(self, timer: Timer) -> bool:
+        return timer in self.lists[timer.trusts_clock]
+
+    def add(self, timer: Timer) -> None:
+        self.lists[timer.trusts_clock].add(timer)
+
+    def remove(self, timer: Timer) -> None:
+        self.lists[timer.trusts_clock].remove(timer)
 
 
 class _Chunk(msgspec.Struct, frozen=True, array_like=True, tag="timers"):
@@ -220,9 +269,13 @@ class _Chunk(msgspec.Struct, frozen=True, array_like=True, tag="timers"):
     timers: Sequence[Timer]
 
 
-_decode_chunk = msgspec.msgpack.Decoder(_Chunk).decode
-_CHUNK_PREFIX: Final = b"\x94" + msgspec.msgpack.encode("timers")
-"""The prefix of a timer chunk: an array of four that starts with the tag. A session's chunk starts with a number."""
+class _HeldChunk(_Chunk, frozen=True, tag="held timers"):
+    """Held timers in a snapshot. Only a state at `HOLDS_RESTORED_TIMERS` or above has any."""
+
+
+_decode_chunk = msgspec.msgpack.Decoder(_Chunk | _HeldChunk).decode
+_CHUNK_PREFIXES: Final = tuple(b"\x94" + msgspec.msgpack.encode(tag) for tag in ("timers", "held timers"))
+"""The prefixes of timer chunks: an array of four that starts with the tag. A session's chunk starts with a number."""
 
 TICK: Final = Command(0, 0, 0, TIMERS, Timers.version, Timers.tick.call.encode())
 """The command that records in the log that time has passed."""
@@ -230,7 +283,7 @@ TICK: Final = Command(0, 0, 0, TIMERS, Timers.version, Timers.tick.call.encode()
 
 def is_chunk_of_timers(chunk: bytes) -> bool:
     """Return whether a chunk in a snapshot's first section belongs to the timer table."""
-    return chunk.startswith(_CHUNK_PREFIX)
+    return chunk.startswith(_CHUNK_PREFIXES)
 
 
 def command_to_fire(timer: Timer) -> Command:

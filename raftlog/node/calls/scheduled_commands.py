@@ -56,15 +56,14 @@ class TimerSchedule:
         """When `propose_due` must be called next; None if only another input can make a timer due."""
 
     @property
-    def are_held(self) -> bool:
-        """Whether timers are suspended after a restore from a backup, until an operator resumes them."""
-        return self._applier.timers.are_held(self._raft.state.membership.restored_at)
+    def _are_all_held(self) -> bool:
+        return self._applier.timers.is_unsorted_backup(self._raft.state.membership.restored_at)
 
     def conditions(self) -> Iterator[Condition]:
-        if self.are_held:
+        if self._are_all_held or self._applier.timers.held_count:
             yield Condition(
                 Problem.TIMERS_HELD,
-                "no timer runs, since those in the backup may have run in the old cluster: list them with `raftlog "
+                "the timers of the backup wait, since they may have run in the old cluster: list them with `raftlog "
                 "timers list`, and let them run with `raftlog timers resume`",
             )
 
@@ -77,7 +76,7 @@ class TimerSchedule:
     def propose_due(self, now: Micros) -> bool:
         """Queue the commands for due timers, or else set `deadline`. Return whether any command was queued."""
         self.deadline = None
-        if not self._applier.timers.since or not self._raft.leads or self.are_held or self._applier.seal:
+        if not self._applier.timers.since or not self._raft.leads or self._are_all_held or self._applier.seal:
             self._first_due = None
             return False
         if self._proposed or not self._state_is_current or self._applier.outbox.full:
@@ -86,7 +85,10 @@ class TimerSchedule:
             return False
         log_time, timers = self._raft.role.log_time_at(now), self._applier.timers
         assert log_time is not None, "a leader has a log time"
-        self._first_due = timers.log_time_of(next(timers.in_order()))
+        if (first := next(timers.running_in_order(), None)) is None:
+            self._first_due = None
+            return False
+        self._first_due = timers.log_time_of(first)
         wait = max(min(self._first_due, self._next_tick()) - log_time, self._retry_at - now)
         if wait > 0:
             self.deadline = now + max(wait, _MIN_WAIT)  # if log time runs slower, the wait repeats

@@ -20,7 +20,7 @@ def wait_until_gone(key: str, node: str) -> None:
 
 
 @pytest.mark.medium
-def test_keys_expire_and_those_of_a_restored_cluster_only_after_resume(tmp_path: Path) -> None:
+def test_keys_expire_and_those_of_a_backup_only_after_resume(tmp_path: Path) -> None:
     backup = tmp_path / "backup"
     with serving_node(tmp_path / "old") as node:
         assert raftlog("init", node).code == 0
@@ -36,19 +36,20 @@ def test_keys_expire_and_those_of_a_restored_cluster_only_after_resume(tmp_path:
         assert raftlog("timers", "list", "--machine", "locks", "--node", node).code == FAILED
         assert raftlog("backup", node, "--to", backup).code == 0
     assert (
-        "none runs until `raftlog timers resume`"
+        "which wait for `raftlog timers resume`"
         in raftlog("restore", backup, "--data-dir", tmp_path / "new").out
     )
     with serving_node(tmp_path / "new") as node:
         assert raftlog("init", node).code == 0
         assert raftlog("kv", "put", "short", "", "--ttl", "1ms", "--node", node).code == 0
-        assert "no timer runs" in raftlog("status", node).out
-        listed = json.loads(raftlog("timers", "list", "--json", "--node", node).out)
-        assert [each["name"] for each in listed["first"]] == ["KeyValue short", "KeyValue [long]"]
-        assert raftlog("timers", "resume", "--node", node).out == "timers run; 2 timers are pending\n"
         wait_until_gone("short", node)
+        assert "timers of the backup wait" in raftlog("status", node).out
+        assert "(held)" in raftlog("timers", "list", "--node", node).out
+        listed = json.loads(raftlog("timers", "list", "--json", "--node", node).out)
+        assert [(each["name"], each["held"]) for each in listed["first"]] == [("KeyValue [long]", True)]
+        assert raftlog("timers", "resume", "--node", node).out == "timers run; 1 timer is pending\n"
         assert raftlog("kv", "get", "[long]", "--node", node).code == 0
-        assert "no timer runs" not in raftlog("status", node).out
+        assert "timers of the backup wait" not in raftlog("status", node).out
         assert raftlog("machine", "add", "locks", "--node", node).code == 0
         with BlockingClient([node]) as client:
             client.call(Locks.acquire, "job", "me", "1h")

@@ -251,3 +251,15 @@ DATE = datetime(2030, 1, 1, tzinfo=UTC)
 def test_a_mistake_is_raised_in_the_command_that_sets_the_timer(arguments: tuple, why: str) -> None:
     with pytest.raises((TypeError, ValueError), match=why):
         Context().call_at(*arguments)
+
+
+def test_a_child_of_a_split_keeps_its_timers_held_also_in_a_snapshot() -> None:
+    log, applier = Log(), Applier(Alarms)
+    applier.apply(log.entry(call(Alarms.set, "old", 0), call(Alarms.set, "foreign", 0)))
+    applier.timers.hold(applier.applied.index, ())
+    applier.apply(log.entry(call(Alarms.set, "new", 0)))
+    applier.timers.keep(lambda body: b"foreign" not in body)
+    copy = Timers()
+    copy.restore(applier.timers.write(applier.timers.capture()), Timers.version)
+    assert [(timer.name, timer.is_held) for timer in copy.pending()[1]] == [("old", True), ("new", False)]
+    assert [timer.key for timer in copy.due_by(applier.log_time, 9)] == ["new"]
