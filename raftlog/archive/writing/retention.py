@@ -4,6 +4,7 @@
 moments do not need. `forget` removes a time range on request. `dry_run_of` previews either.
 """
 
+import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import islice
@@ -52,6 +53,12 @@ class KeepRule(NamedTuple):
                 f"{text!r} is not a retention rule: {error}. 7d keeps every moment for a week, 90d/1d one a "
                 "day for 90 days"
             ) from None
+        if count := re.fullmatch(
+            r"\s*([\d.]+)\s*m\s*(/.*)?", text
+        ):  # the mistake would delete months of history
+            raise ValueError(
+                f"{text!r} is not a retention rule: write {count[1]}mo for months, or {count[1]}min for minutes"
+            )
         if rule.span < rule.step:
             span, step = text.split("/")
             raise ValueError(

@@ -213,7 +213,7 @@ async def test_many_shards_are_removed_and_their_name_is_reused(world, tmp_path)
 @cluster_test(nodes=2)
 async def test_retention_and_leaving_out_apply_to_all_shards(world, tmp_path):
     groups = await add_placed(world, "carts", KeyValue, shards=2, replicas=1)
-    options = {"keep": (KeepRule.parse("1m"),), "snapshot_every": 1_000_000}
+    options = {"keep": (KeepRule.parse("1min"),), "snapshot_every": 1_000_000}
     for value in (b"old", b"new"):
         moment = await put_all(world, groups, value)
         await asyncio.sleep(2)

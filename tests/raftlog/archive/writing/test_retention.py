@@ -143,7 +143,23 @@ async def test_a_machine_that_is_forgotten_is_archived_no_more(world: SimulatedC
 
 @pytest.mark.parametrize(
     "text",
-    ["", "7", "7d/", "1d/7d", "30s", "7d/0s", "999d/1s", "7d/1d/1h", "0d", "-7d", "7d/-1d", "inf", "6M"],
+    [
+        "",
+        "7",
+        "7d/",
+        "1d/7d",
+        "30s",
+        "7d/0s",
+        "999d/1s",
+        "7d/1d/1h",
+        "0d",
+        "-7d",
+        "7d/-1d",
+        "inf",
+        "6M",
+        "6m",
+        "6m/1min",
+    ],
 )
 def test_what_is_no_rule_is_refused(text) -> None:
     with pytest.raises(ValueError, match="is not a retention rule"):
