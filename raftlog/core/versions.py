@@ -35,7 +35,7 @@ LEVEL = 12
 - Level 11: `JUDGES_FINAL_STATE`, `STORES_WHOLE_ROWS`, `KEEPS_REBUILT_TABLES` and `NAMES_ENVIRONMENT`.
   Change data capture covers `raise(fail)` in cascades, and `before` triggers that change their own row.
 - Level 12: `COMMANDS_ARE_ATOMIC`, `CHECKS_SHARD_KEYS`, `SANDBOXES_COMMANDS`, `LOGS_SECRETS`, `DIGESTS_WRITES`,
-  `KEEPS_VALUES`, `REQUIRES_UNITS`, `HOLDS_RESTORED_TIMERS` and `GUARDS_SQL_ROWS`.
+  `KEEPS_VALUES`, `REQUIRES_UNITS`, `HOLDS_RESTORED_TIMERS`, `KEEPS_DATES` and `GUARDS_SQL_ROWS`.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.
@@ -169,6 +169,8 @@ REQUIRES_UNITS = 12
 """The first level at which a command cannot pass a bare number as a duration or as the date of a timer."""
 HOLDS_RESTORED_TIMERS = 12
 """The first level at which only the timers of a restored backup wait for the operator, and later timers run."""
+KEEPS_DATES = 12
+"""The first level at which time without a leader does not delay a timer for a date, by default."""
 GUARDS_SQL_ROWS = 12
 """The first level at which `or replace` and drops run no foreign key actions that a program has not asked for."""
 

@@ -21,6 +21,7 @@ from raftlog.core.versions import (
     HAS_NOW,
     HAS_TIMERS,
     HAS_UNIQUE_IDS,
+    KEEPS_DATES,
     KEEPS_EFFECTS,
     KEEPS_TIME,
     KNOWS_CALLERS,
@@ -349,12 +350,12 @@ class Context:
         /,
         *args: object,
         name: str | None = None,
-        trust_clock: bool = False,
+        trust_clock: bool | None = None,
     ) -> None:
-        """Set a timer for a date. This equals `call_after` with the time that remains until `log_time`.
+        """Set a timer that runs as soon as log time has reached a date, also after an outage or a clock jump.
 
-        So a later leader whose clock is ahead does not run the timer early, and time without a leader delays it.
-        With `trust_clock`, the timer runs as soon as log time reaches the date, even through a clock jump.
+        With `trust_clock=False`, this equals `call_after` with the time that remains until the date. Then no later
+        clock jump runs the timer early, and time without a leader delays it.
 
         The date is a `datetime` with a time zone. If log time is already ahead of the true time when the timer is
         set, the timer runs early by that much.
@@ -362,6 +363,8 @@ class Context:
         Example:
             context.call_at(datetime(2030, 1, 1, tzinfo=UTC), self.close_auction, item)
         """
+        if trust_clock is None:
+            trust_clock = self.level >= KEEPS_DATES
         due = microseconds_of_date(log_time, self.level) - (0 if trust_clock else self.left_out)
         self._set_timer(due, method, args, name, trusts_clock=bool(trust_clock))
 

@@ -71,7 +71,7 @@ def resume(invocation: Invocation) -> None:
     this command, and on any other cluster it changes nothing. Without --machine it applies to all state machines.
 
     The time between the backup and the start of the restored cluster does not count towards a timer, unless the timer
-    was set with trust_clock. The command needs the write role for the whole cluster.
+    was set for a date. The command needs the write role for the whole cluster.
     """
     pending, failed = _call_each(invocation, lambda calls: calls.call(Timers.resume))
     count = sum(pending.values())

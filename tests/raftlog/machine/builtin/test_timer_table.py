@@ -8,7 +8,7 @@ from raftlog import Context, Kind, Machine, MachineError, SqlMachine, Table, com
 from raftlog.core.deployment import Deployment
 from raftlog.core.entry import Command, CommandId, EntryKind
 from raftlog.core.ids import EntryId
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC, HAS_TIMERS, LEVEL, Versions
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, HAS_TIMERS, KEEPS_DATES, LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import FaultReport
 from raftlog.machine.applying.state_digests import state_digest
@@ -231,7 +231,16 @@ def test_dates_and_durations_of_the_standard_library() -> None:
     context = Context(log_time=5 * SECOND, left_out=2 * SECOND)
     context.call_after(timedelta(seconds=1), Alarms.ring, "tea")
     context.call_at(datetime(1970, 1, 1, 0, 0, 6, tzinfo=UTC), Alarms.ring, "tea")
-    assert [change.due for change in context.timer_changes] == [4 * SECOND, 4 * SECOND]
+    assert [change.due for change in context.timer_changes] == [4 * SECOND, 6 * SECOND]
+
+
+@pytest.mark.parametrize("level", [KEEPS_DATES - 1, KEEPS_DATES])
+def test_an_outage_delays_a_timer_for_a_date_only_in_older_logs(level: int) -> None:
+    context, timers = Context(log_time=0, level=level), Timers()
+    context.call_at(datetime(1970, 1, 2, tzinfo=UTC), Alarms.ring, "tea")
+    timers.change(context.timer_changes[0], 1)
+    timers.left_out = DAY // 2
+    assert len(timers.due_by(DAY, 1)) == (level == KEEPS_DATES)
 
 
 DATE = datetime(2030, 1, 1, tzinfo=UTC)
