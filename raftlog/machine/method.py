@@ -674,7 +674,7 @@ def _without_field_infos(
 def _inherit_units(owner: type, name: str, hints: dict[str, Any]) -> None:
     """Make `ttl: int` a duration if it is one in the method that it overrides, which changes `hints`."""
     for base in owner.__mro__[1:]:
-        if isinstance(overridden := vars(base).get(name), Method) and overridden._owner is not None:
+        if isinstance(overridden := vars(base).get(name), Method) and overridden._owner not in (None, owner):
             for field in overridden.call.parameters:
                 if mark := next(filter(is_duration, (field.type, *children(field.type))), None):
                     assert isinstance(mark, Metadata)
