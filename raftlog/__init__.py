@@ -126,7 +126,6 @@ if TYPE_CHECKING:
     from raftlog.machine.state_machine import AnswerBeside, AnswerLater, Context, StateMachine
     from raftlog.machine.typed_machine import Machine
     from raftlog.machine.undo import Undo
-    from raftlog.machine.values.converter_warning import ConverterWarning
     from raftlog.server.console.page import ConsolePage
     from raftlog.server.front_end import GroupInfo, MemberInfo, OwnNode
     from raftlog.server.http.front_end import FrontEndNode, FrontEndRoute
@@ -193,7 +192,6 @@ else:  # A module is imported when one of its names is used: `raftlog --help` ne
         "raftlog.machine.shard_key": "ANY_SHARD NotShardable has_shard_tag shard_of_key",
         "raftlog.machine.state_machine": "AnswerBeside AnswerLater Context StateMachine",
         "raftlog.machine.typed_machine": "Machine",
-        "raftlog.machine.values.converter_warning": "ConverterWarning",
         "raftlog.machine.undo": "Undo",
         "raftlog.server.console.page": "ConsolePage",
         "raftlog.server.front_end": "GroupInfo MemberInfo OwnNode",
@@ -259,7 +257,6 @@ __all__ = [
     "ComparedInParts",
     "ConsolePage",
     "Context",
-    "ConverterWarning",
     "Copied",
     "Database",
     "Delivery",

@@ -16,8 +16,10 @@ from typing import Any
 
 import msgspec
 
-from raftlog.machine.serialization import encode_result, why_unsupported
-from raftlog.machine.values.codec import RESULTS, decoder, own_encoder
+from raftlog.core.versions import LEVEL
+from raftlog.machine.serialization import why_unsupported
+from raftlog.machine.value_encoders import ResultEncoder
+from raftlog.machine.values.codec import RESULTS, decoder
 from raftlog.util.annotations import hints_of, signature_of
 
 _POLL_SECONDS = 0.05
@@ -146,8 +148,9 @@ class _OutsideFunction:
             return _Response(error_classes=classes, message=str(error).encode(errors="replace").decode())
 
     def _encode(self, name: str, value: object) -> bytes:
-        encode = own_encoder(self._hints[name], RESULTS) if name in self._hints else None
-        return (encode or encode_result)(value)
+        if name in self._hints:
+            return ResultEncoder(self._hints[name]).encode(value, LEVEL)
+        return msgspec.msgpack.encode(value)
 
     def _decode(self, name: str, data: bytes) -> Any:
         return (decoder(self._hints[name], RESULTS) if name in self._hints else msgspec.msgpack.decode)(data)

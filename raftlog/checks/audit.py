@@ -50,8 +50,10 @@ from raftlog.checks.replay import (
 from raftlog.checks.state_access import at_log_time, is_unstorable
 from raftlog.core.entry import Entry, EntryKind, decode_commands
 from raftlog.core.ids import Micros
+from raftlog.core.versions import LEVEL
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import difference
+from raftlog.machine.event import encode_event
 from raftlog.machine.method import changes_when_decoded
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.rollback import is_rolled_back
@@ -60,7 +62,7 @@ from raftlog.machine.serialization import has_post_init
 from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import ApplyStopped, Context, StateMachine
 from raftlog.machine.typed_machine import Machine
-from raftlog.machine.values.codec import RESULTS, decoder, own_encoder
+from raftlog.machine.values.codec import RESULTS, decoder
 
 _NEW_APPLIER_EVERY = 8
 """How many restores one applier performs. A new applier also has new context variables, but takes longer to create
@@ -314,7 +316,7 @@ class Audit:
         for event in original.emitted:
             kind = kinds[event.kind]
             if has_post_init(kind) and changes_when_decoded(
-                decoder(kind, RESULTS), event.body, own_encoder(kind, RESULTS)
+                decoder(kind, RESULTS), event.body, partial(encode_event, level=LEVEL)
             ):
                 command_text = self._describe_command(original, entry, event.ordinal)
                 self._report("result", f"{command_text} emits {event.kind} with {_CHANGED_OBJECT}")
@@ -491,8 +493,7 @@ class Audit:
                 method.call.decode_error(result.body)
             else:
                 method.call.decode_result(result.body)
-                encode = None if method.call.has_native_result else method.call.encode_result
-                if changes_when_decoded(method.call.decode_result, result.body, encode):
+                if changes_when_decoded(method.call.decode_result, result.body, method.call.encode_result):
                     self._report("result", f"{command_text} returns {_CHANGED_OBJECT}{place()}")
         except ValueError as error:
             self._report(

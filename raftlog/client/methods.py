@@ -24,7 +24,6 @@ from raftlog.core.ids import GroupId
 from raftlog.machine.builtin.sessions import NOT_RUN
 from raftlog.machine.call_errors import CallError, CallFailed, CallUnknown, MachineFault, call_error
 from raftlog.machine.calls import (
-    check_unconverted,
     decode_result,
     encode_call,
     is_query,
@@ -170,9 +169,8 @@ class Calls:
             spec = method.call
         except AttributeError:
             raise not_a_method_error(method) from None
-        body, level = spec.encode(*args, **kwargs), self._query_level() if spec.is_query else COMMAND
-        if spec.has_rules:  # converting here would change the amounts and keys of existing programs
-            check_unconverted(spec, *args, **kwargs)
+        body = encode_call(method, *args, **kwargs) if spec.has_rules else spec.encode(*args, **kwargs)
+        level = self._query_level() if spec.is_query else COMMAND
         if (
             self._key
             or (API_MODULE in modules and is_tracing())

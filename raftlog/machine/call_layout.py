@@ -24,6 +24,7 @@ from raftlog.machine.saving.plain_data import split_map
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.values.codec import (
     ARGUMENTS,
+    ARGUMENTS_IN_UTC,
     EXTRA_KEY,
     TYPE_KEY,
     UNSET_KEY,
@@ -136,7 +137,7 @@ def _alternatives(node: shapes.Type) -> tuple[Layout, ...]:
 def _part_of(field: shapes.Field) -> Part:
     encodings = dict[bytes, None]()
     if (default := _constant_default(field)) is not NODEFAULT and default is not UNSET:
-        uses = ARGUMENTS, ARGUMENTS._replace(is_in_model=True)
+        uses = ARGUMENTS_IN_UTC, ARGUMENTS._replace(is_in_model=True)
         encoders: list[Callable[[Any], bytes]] = [*(codec_of(field.type, use).encode for use in uses), encode]
         for encoder in encoders:
             with suppress(*USER_ERRORS):  # a sentinel object has no encoding, and msgspec knows no models

@@ -3,13 +3,17 @@
 Clients use this module for every call. Servers use it for calls that arrive over HTTP or from front ends.
 """
 
+from contextlib import suppress
 from typing import Any
 
+from msgspec.structs import astuple
+
 from raftlog.machine.call_errors import ArgumentsRefused, InvalidArgument, call_error
-from raftlog.machine.method import Call, Method, QueryMethod
+from raftlog.machine.method import Method, QueryMethod
 from raftlog.machine.result import Kind, Refusal, Result
+from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.typed_machine import INVALID_ARGUMENT, Machine, machine_methods
-from raftlog.machine.values.validation import InvalidValue
+from raftlog.machine.values.validation import ConvertedValue, InvalidValue
 
 
 def encode_call[**P, R](method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> bytes:
@@ -18,6 +22,7 @@ def encode_call[**P, R](method: Method[..., P, R], /, *args: P.args, **kwargs: P
     Raises:
         TypeError: the arguments do not match the method's signature.
         InvalidArgument: an argument breaks a limit or validator of pydantic.
+        MachineRefused: a validator outside pydantic's classes converts an argument.
 
     Example:
         body = encode_call(Counter.add, 3)
@@ -30,16 +35,20 @@ def encode_call[**P, R](method: Method[..., P, R], /, *args: P.args, **kwargs: P
         return call.encode(*args, **kwargs)
     try:
         return call.encode_validated(*args, **kwargs)
+    except ConvertedValue as error:
+        raise MachineRefused(f"{call.where}: {error}") from None
     except InvalidValue as error:
         raise InvalidArgument(call.where, Refusal(f"{INVALID_ARGUMENT}{error}")) from None
 
 
-def check_unconverted(call: Call, /, *args: Any, **kwargs: Any) -> None:
-    """Raise `InvalidArgument` if a bare argument that is sent without conversion breaks a rule for input."""
-    try:
-        call.rules.check_unconverted(call.shapes[0](*args, **kwargs))
-    except InvalidValue as error:
-        raise InvalidArgument(call.where, Refusal(f"{INVALID_ARGUMENT}{error}")) from None
+def received_arguments(method: Method[..., ..., Any], /, *args: Any, **kwargs: Any) -> tuple[Any, ...]:
+    """Return all arguments of a call as its method would get them on a node. Raises what `encode_call` does."""
+    call = method.call
+    if call.has_rules or call.has_datetimes:
+        body = encode_call(method, *args, **kwargs)
+        with suppress(ValueError):  # the node explains a mismatch
+            return astuple(call.decode(body))
+    return call.as_decoded(*args, **kwargs)
 
 
 def not_a_method_error(value: object) -> TypeError:

@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Self, dataclass_transform
 
 import msgspec
 
-from raftlog.core.versions import ENCODES_MORE_TYPES, SENDS_WHOLE
+from raftlog.core.versions import ENCODES_MORE_TYPES, KEEPS_VALUES, SENDS_WHOLE
 from raftlog.machine.invalid_defaults import lenient_decoder
 from raftlog.machine.serialization import (
     MachineRefused,
@@ -20,7 +20,7 @@ from raftlog.machine.serialization import (
     split_call,
     why_unsupported,
 )
-from raftlog.machine.values.codec import RESULTS, own_encoder
+from raftlog.machine.value_encoders import ResultEncoder
 from raftlog.machine.values.object_fields import SCALAR_TYPES
 from raftlog.util.annotations import annotations_of, hints_of, signature_of
 from raftlog.util.picklable_error import Portable
@@ -179,17 +179,24 @@ def encode_error(error: MachineError, level: int, *, is_subclass: bool = False) 
     if level < SENDS_WHOLE and _has_message(error):
         raise TypeError(f"{type(error).__name__} takes no sentence yet")
     parts = type(error).__name__, *(sent_values(error) if level >= SENDS_WHOLE else _attributes(error))
+    encoder = _encoder_of(type(error))  # type: ignore[arg-type]
     # 0.3.0 let the subclasses of a declared error have any fields.
-    if (level >= ENCODES_MORE_TYPES or not is_subclass) and (encode := _own_encoder(type(error))) is not None:  # type: ignore[arg-type]
-        return encode((parts[0], *sent_values(error)))
-    return encode_result(parts) if SCALAR_TYPES.issuperset(map(type, parts)) else encode_whole(parts, level)
+    if encoder is not None and not encoder.is_native and (level >= ENCODES_MORE_TYPES or not is_subclass):
+        return encoder.encode((parts[0], *sent_values(error)), level)
+    if SCALAR_TYPES.issuperset(map(type, parts)):
+        return encode_result(parts)
+    return (
+        encode_whole(parts, level)
+        if encoder is None or level < KEEPS_VALUES
+        else encoder.encode(parts, level)
+    )
 
 
 @cache
-def _own_encoder(error: type[MachineError]) -> Callable[[Any], bytes] | None:
-    """Return the encoder for an error's name and values, or None if msgspec encodes them."""
+def _encoder_of(error: type[MachineError]) -> ResultEncoder | None:
+    """Return the encoder for an error's name and values, or None if their types are not supported."""
     try:
-        return own_encoder(GenericAlias(tuple, (str, *(kind for _, kind, _ in sent_fields(error)))), RESULTS)
+        return ResultEncoder(GenericAlias(tuple, (str, *(kind for _, kind, _ in sent_fields(error)))))
     except NameError, TypeError:  # the subclasses of a declared error are not validated
         return None
 

@@ -14,15 +14,12 @@ from typing import Any, ClassVar, Final, Protocol, Self, TypeAlias
 import msgspec
 
 from raftlog.core.ids import ClusterId, GroupId, Index
+from raftlog.core.versions import LEVEL
 from raftlog.machine.serialization import (
     MachineRefused,
-    encode_result,
-    encode_sorted,
-    encode_whole,
-    has_private_fields,
     why_unsupported,
 )
-from raftlog.machine.values.codec import RESULTS, own_encoder
+from raftlog.machine.value_encoders import ResultEncoder
 from raftlog.machine.values.models import is_model
 from raftlog.util.annotations import with_deferred_imports
 from raftlog.util.picklable_error import Portable
@@ -294,13 +291,25 @@ class EventBuffer:
     Invariants: `rows` is sorted by position, and `size` is the approximate size of the rows in bytes.
     """
 
-    __slots__ = ("_command_size", "_encoders", "_kept", "_kinds", "_ordinal", "_owner", "rows", "size")
+    __slots__ = (
+        "_command_size",
+        "_encoders",
+        "_kept",
+        "_kinds",
+        "_ordinal",
+        "_owner",
+        "max_level",
+        "rows",
+        "size",
+    )
 
-    def __init__(self, owner: str, kinds: Sequence[type[AnyEvent]]) -> None:
+    def __init__(self, owner: str, kinds: Sequence[type[AnyEvent]], max_level: int = LEVEL) -> None:
         """Create a buffer for the state machine named `owner`, which may emit only the event types in `kinds`."""
+        self.max_level = max_level
+        """The highest feature level for which the class's values are encoded."""
         self._owner = owner
         self._kinds: Mapping[type[AnyEvent], str] = {kind: kind.__name__ for kind in kinds}
-        self._encoders = {kind.__name__: encode for kind in kinds if (encode := _special_encoder(kind))}
+        self._encoders = {kind.__name__: event_encoder(kind).encode for kind in kinds}
         self.rows: list[Emitted] = []
         self._kept: list[bool] = []
         """For each row, whether the event survives a declared error, as it can only below feature level 12."""
@@ -328,10 +337,7 @@ class EventBuffer:
             n = rows[-1].n + 1
         else:
             self._ordinal, self._command_size, n = ordinal, 0, 0
-        if kind in self._encoders:
-            body = self._encoders[kind](event, level)
-        else:
-            body = _encode_plain(event, level)
+        body = self._encoders[kind](event, min(level, self.max_level))
         size = len(body) + len(key) + _ROW_OVERHEAD
         if self._command_size + size > MAX_BYTES_PER_COMMAND or self.size + size > MAX_BYTES_PER_ENTRY:
             raise EmittedTooMuch(
@@ -387,22 +393,10 @@ class EventBuffer:
 
 def encode_event(event: AnyEvent, level: int) -> bytes:
     """Return the body that an `EventBuffer` stores for an event at a feature level."""
-    return (_special_encoder(type(event)) or _encode_plain)(event, level)
+    return event_encoder(type(event)).encode(event, level)
 
 
-def _encode_plain(event: object, level: int) -> bytes:
-    try:
-        return encode_result(event)
-    except TypeError:
-        return encode_sorted(event, level)
-
-
-@cache
-def _special_encoder(kind: Any) -> Callable[[Any, int], bytes] | None:
-    """Return the encoder of an event class that `encode_result` cannot encode completely, or None."""
-    if (encode := own_encoder(kind, RESULTS)) is not None:
-        return lambda event, _: encode(event)
-    return encode_whole if has_private_fields(kind) else None
+event_encoder: Callable[[Any], ResultEncoder] = cache(ResultEncoder)
 
 
 _ROW_OVERHEAD = 32

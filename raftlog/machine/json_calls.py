@@ -35,7 +35,7 @@ def arguments_form(method: Method[..., ..., Any]) -> RecordForm:
         method.name,
         shape,
         members_of(method.call.parameters),
-        lambda fields: method.call.rules.convert_input(shape(**fields)),
+        lambda fields: method.call.rules.convert(shape(**fields)),
     )
 
 

@@ -274,6 +274,8 @@ class RecordForm(Form):
                     raise BadJson(f"missing; expected {member.form.expected}").within(key)
             elif data[key] is not None or member.default is not None:  # `x: int = None` takes null too
                 fields[member.name] = member.read(data[key])
+        if self._is_mapping:
+            fields = {key: fields[key] for key in data if key in fields}
         try:
             return self._build(fields)
         except BadJson:
@@ -287,7 +289,7 @@ class RecordForm(Form):
             field = value.get(member.name, msgspec.UNSET) if self._is_mapping else getattr(value, member.name)
             if field is not msgspec.UNSET:
                 data[key] = None if field is None else member.form.write(field)
-        return data
+        return {key: data[key] for key in value if key in data} if self._is_mapping else data
 
     def schema(self, components: Components, *, is_input: bool) -> Schema:
         def build() -> Schema:
@@ -638,12 +640,7 @@ class _Dict(_Collection):
     def _read(self, data: Any) -> Any:
         self._check_length(len(data))
         if self._is_object:
-            # The members of a JSON object have no order, and equal requests must become equal commands.
-            pairs = [
-                (_read_at(key, self._key, key), _read_at(key, self._value, data[key])) for key in sorted(data)
-            ]
-            if self._key.classes == (int,):
-                pairs.sort(key=lambda pair: pair[0])
+            pairs = [(_read_at(key, self._key, key), _read_at(key, self._value, data[key])) for key in data]
         else:
             pairs = [_read_at(index, self._pair, item) for index, item in enumerate(data)]
         try:
@@ -784,7 +781,9 @@ class _Text(_Scalar):
     def __init__(self, node: TextType) -> None:
         about = f'a {node.cls.__name__} such as "{node.example}"'
         super().__init__(node, node.cls, about, (str,), type="string", description=about)
-        self._parse, self._codec = node.parse, codec_of(node, RESULTS)
+        # Input is normalized as in Python, whereas decoding keeps a URL as it was sent.
+        self._parse: Callable[[str], Any] = node.cls if models.is_of_pydantic(node.cls) else node.parse
+        self._codec = codec_of(node, RESULTS)
 
     def _read(self, data: str) -> Any:
         _utf8(data)
@@ -914,7 +913,7 @@ class _PydanticDataclass(RecordForm):
 
 
 def _as_json(data: Any) -> bytes:
-    """Encode a result of `parse_json` again, with sorted keys, so that equal requests become equal commands."""
+    """Encode a result of `parse_json` again."""
     try:
         return _ENCODER.encode(data)
     except (ValueError, RecursionError) as error:
@@ -1119,7 +1118,7 @@ def _reject_constant(name: str) -> None:
     raise BadJson(f'not JSON: write {name} as the string "{name}"')
 
 
-_ENCODER = msgspec.json.Encoder(decimal_format="number", order="sorted")
+_ENCODER = msgspec.json.Encoder(decimal_format="number")
 _DECODER = json.JSONDecoder(
     object_pairs_hook=_unique_keys, parse_float=Decimal, parse_constant=_reject_constant
 )

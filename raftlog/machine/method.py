@@ -9,6 +9,7 @@ import inspect
 import re
 import zlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import cached_property, partial, wraps
 from types import MethodType, SimpleNamespace
 from typing import (
@@ -25,19 +26,17 @@ from typing import (
 )
 
 import msgspec
-from msgspec.inspect import Metadata, StructType
+from msgspec.inspect import DateTimeType, Metadata, StructType
 
-from raftlog.core.versions import REQUIRES_UNITS
+from raftlog.core.versions import KEEPS_VALUES, LEVEL, REQUIRES_UNITS
 from raftlog.machine.call_layout import Layout, layout_of
 from raftlog.machine.errors import TAG_FIELD, MachineError, error_decoder, union_of
 from raftlog.machine.invalid_defaults import ForbiddenDefaults, lenient_decoder
 from raftlog.machine.serialization import (
+    USER_ERRORS,
     MachineRefused,
     as_tuple,
     contains,
-    encode_result,
-    encode_sorted,
-    encode_whole,
     has_post_init,
     has_private_fields,
     skips_unknown,
@@ -50,12 +49,12 @@ from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.tracking.state import SLOT
 from raftlog.machine.tracking.undo_log import running
 from raftlog.machine.tracking.value_tree import form_of
+from raftlog.machine.value_encoders import SORTED_LEVEL, ResultEncoder, has_order_or_offset, native_encoder
 from raftlog.machine.values.caches import with_limited_cache
-from raftlog.machine.values.codec import ARGUMENTS, RESULTS, decoder, own_decoder, own_encoder
-from raftlog.machine.values.converter_warning import Place
+from raftlog.machine.values.codec import ARGUMENTS, ARGUMENTS_IN_UTC, decoder, own_decoder, own_encoder
 from raftlog.machine.values.durations import DurationArguments, has_durations, is_duration, to_milliseconds
 from raftlog.machine.values.models import default_of, is_field_info
-from raftlog.machine.values.nodes import OBJECT_TYPES, CallerDefault, children
+from raftlog.machine.values.nodes import OBJECT_TYPES, CallerDefault, children, has_node
 from raftlog.machine.values.object_fields import ObjectChecker
 from raftlog.machine.values.type_tree import is_native, type_tree
 from raftlog.machine.values.validation import ArgumentRules, has_rules
@@ -213,7 +212,7 @@ def as_transaction[R](
     def call(machine: object, /, *args: Any, **kwargs: Any) -> Any:
         from raftlog.machine.applying.plain_calls import call_directly
 
-        return call_directly(function, machine, args, kwargs, is_query=isinstance(method, QueryMethod))
+        return call_directly(function, machine, args, kwargs, method)
 
     for name in ("cache_clear", "cache_info"):
         if hasattr(original, name):
@@ -284,8 +283,8 @@ def command(
     (`raftlog docs types`). Other rules for values:
 
     - Integers have 64 bits, and a limit in `msgspec.Meta` must be between `-(2**63)` and `2**63 - 1`.
-    - A float keeps its exact bits, including NaN. A `datetime` with a time zone arrives as the same moment in UTC.
-      A `dict` in a result arrives sorted by key.
+    - A float keeps its exact bits, including NaN, and a `dict` its order. A `datetime` keeps its UTC offset, but only
+      a pydantic model keeps its `ZoneInfo`. An offset with seconds, as before standard time, becomes UTC.
     - An object is sent as its declared fields, and arrives as the declared class. The client raises `TypeError` if
       that would lose data, as with a subclass that has more fields, or if `__post_init__` would change the object
       again. To accept several classes, annotate their union.
@@ -304,6 +303,8 @@ def command(
     - The log stores field names, private attributes, extra fields and the zone of a datetime. `model_post_init` does
       not run again. Over HTTP, a model has pydantic's JSON, with its aliases and serializers, but an override of
       `model_dump` does not apply. A pydantic dataclass has the JSON of other dataclasses, and also accepts its aliases.
+    - A validator runs once, when pydantic builds the model. Before a call enters the log, the node checks the limits
+      of the model again, except those that a validator, a hook or an `__init__` of yours has followed.
     - Validators and serializers run on the node that serves an HTTP request, with that node's rights. Do not return a
       model whose serializer reads the files or URLs that a caller names.
     - If a validator or a dataclass generates an id, a repeated HTTP request with an `Idempotency-Key` gets
@@ -464,7 +465,7 @@ class Call:
         self.durations = DurationArguments(tree.fields) if has_durations(tree) else None
         self.has_rules = has_rules(tree)
         """Whether pydantic has limits or validators for the arguments."""
-        self.rules = ArgumentRules(tree, Place(owner, function))
+        self.rules = ArgumentRules(tree)
         self.shard_rule = (
             None if method.shard_by is None else ShardRule(self.where, self.shapes[0], method.shard_by)
         )
@@ -473,7 +474,9 @@ class Call:
         # Arguments: objects need a check for data loss, and forbidden defaults must be omitted.
         self.skips_unknown = any(skips_unknown(hints[name]) for name in self.names)
         has_objects = any(contains(hints[name], OBJECT_TYPES) for name in self.names)
-        self._objects = ArgumentEncoder(self.shapes[0]) if has_objects or not self.is_native else None
+        self.has_datetimes = has_node(tree, DateTimeType)
+        needs_encoder = has_objects or self.has_datetimes or not self.is_native
+        self._objects = ArgumentEncoder(self.shapes[0]) if needs_encoder else None
         self._encode: Callable[[Any], bytes] = (
             msgspec.msgpack.encode if self._objects is None else self._objects.encode
         )
@@ -488,20 +491,12 @@ class Call:
             if method.convert is None:  # ready-made methods pass no duration on
                 self.run = partial(_run_with_durations, self.run, self.durations)
         self.errors = method.errors
-        self.has_hidden_fields = has_private = has_private_fields(self.result_type)
+        self.has_hidden_fields = has_private_fields(self.result_type)
         """Whether results have private fields, which msgspec would omit."""
-        self.encode_result: Callable[[Any], bytes] = _refuse_private_fields if has_private else encode_result
-        """The fast encoder for results. It raises TypeError for a result that needs `encode_other`."""
-        self.encode_other: Callable[[Any, int], bytes] = encode_whole if has_private else encode_sorted
-        """The fallback encoder for results, whose output depends on the feature level."""
-        encode_own_result = own_encoder(self.result_type, RESULTS)
-        self.has_native_result = encode_own_result is None
-        if encode_own_result is not None:
-            self.encode_result, self.encode_other = (
-                encode_own_result,
-                lambda value, _: encode_own_result(value),
-            )
-        self.encode_other = partial(_naming_method, self.encode_other, self.where, function)
+        self._function = function
+        self._results = ResultEncoder(self.result_type)
+        self.has_native_result = self._results.is_native
+        self.result_shortcut = self._results.shortcut
         self.decode_result = lenient_decoder(self.result_type)
         self.decode_error = error_decoder(method.errors, self.where)
 
@@ -585,7 +580,7 @@ class Call:
             raise self._cannot_encode(error) from None
 
     def encode_validated(self, /, *args: Any, **kwargs: Any) -> bytes:
-        """Convert a Python caller's bare arguments by pydantic's rules, check all arguments, and encode the call.
+        """Convert a Python caller's arguments by pydantic's rules, check all arguments, and encode the call.
 
         Raises:
             InvalidValue: an argument breaks a rule.
@@ -603,12 +598,53 @@ class Call:
         self.rules.check(decoded)
         return body
 
-    def encode_for_timer(self, *args: Any) -> bytes:
-        """Encode a timer's call, without omitting defaults. The bytes are replicated, so no release may change them."""
+    def encode_at(self, level: int, args: Sequence[Any]) -> bytes:
+        """Encode a call for a feature level, without omitting defaults.
+
+        A timer's call is replicated, so no release may change these bytes.
+        """
+        encode = self._encode_with_defaults if level >= KEEPS_VALUES else self._encode_in_utc
         try:
-            return self._encode_with_defaults(self.shapes[0](*args))
+            return encode(self.shapes[0](*args))
         except (TypeError, OverflowError, UnicodeEncodeError) as error:
             raise self._cannot_encode(error) from None
+
+    @cached_property
+    def _encode_in_utc(self) -> Callable[[Any], bytes]:
+        return ArgumentEncoder(self.shapes[0], keeps_offsets=False).encode
+
+    def in_utc(self, body: bytes) -> bytes:
+        """Return an encoded call with its datetimes in UTC, or as it is if the call does not decode."""
+        with suppress(*USER_ERRORS):
+            return self._encode_in_utc(self.decode(body))
+        return body
+
+    def normalized(self, body: bytes) -> bytes:
+        """Return bytes that are equal for two encoded calls whose arguments compare equal, whatever their order."""
+        if self._normalizer is not None:
+            with suppress(*USER_ERRORS):
+                return self._normalizer.encode(self.decode(body), SORTED_LEVEL)
+        return body
+
+    @cached_property
+    def _normalizer(self) -> ResultEncoder | None:
+        return ResultEncoder(self.shapes[0]) if has_order_or_offset(self.shapes[0]) else None
+
+    def encode_result(self, result: object, level: int = LEVEL) -> bytes:
+        """Encode the method's return value.
+
+        Raises:
+            TypeError: the value has no encoding. The method has already returned, so the message names its line.
+        """
+        try:
+            return self._results.encode(result, level)
+        except TypeError as error:
+            code = getattr(inspect.unwrap(self._function), "__code__", None)
+            place = "" if code is None else f" ({code.co_filename}, line {code.co_firstlineno})"
+            raise TypeError(
+                f"{self.where}{place} has run, but its result cannot be encoded: {error}. Return the annotated "
+                "type, such as list(...) of a view, deque or generator"
+            ) from None
 
     def _cannot_encode(self, error: Exception) -> TypeError:
         hint = ": convert it to the type that is annotated" if str(error).endswith("is unsupported") else ""
@@ -716,25 +752,6 @@ def _missing_argument(name: str) -> None:
     raise TypeError(f"Missing required argument {name!r}")
 
 
-def _naming_method(
-    encode: Callable[[Any, int], bytes], where: str, function: Callable[..., Any], result: object, level: int
-) -> bytes:
-    """Encode a result. The method has already returned, so the traceback of an error would not lead there."""
-    try:
-        return encode(result, level)
-    except TypeError as error:
-        code = getattr(inspect.unwrap(function), "__code__", None)
-        place = "" if code is None else f" ({code.co_filename}, line {code.co_firstlineno})"
-        raise TypeError(
-            f"{where}{place} has run, but its result cannot be encoded: {error}. Return the annotated type, such as "
-            "list(...) of a view, deque or generator"
-        ) from None
-
-
-def _refuse_private_fields(result: object) -> bytes:
-    raise TypeError("it has private fields")
-
-
 def _hints(owner: type, function: Callable[..., Any], where: str) -> dict[str, Any]:
     try:
         return hints_of(function, dict(vars(owner)), include_extras=True)
@@ -802,13 +819,17 @@ def _positional(function: Callable[..., Any], parameters: list[inspect.Parameter
 class ArgumentEncoder:
     """Encodes calls whose arguments may contain objects, and rejects objects that would arrive changed."""
 
-    def __init__(self, shape: type[msgspec.Struct]) -> None:
+    def __init__(self, shape: type[msgspec.Struct], *, keeps_offsets: bool = True) -> None:
         """Create the encoder. `shape` is a struct with a field for each parameter."""
-        own = own_encoder(shape, ARGUMENTS)  # it finds data loss itself
+        own = own_encoder(
+            shape, ARGUMENTS if keeps_offsets else ARGUMENTS_IN_UTC
+        )  # it finds data loss itself
         fields = () if own else msgspec.structs.fields(shape)
         checkers = ((field.name, ObjectChecker.of(field.type)) for field in fields)
         self._checkers = [(name, objects) for name, objects in checkers if objects]
         self._encode = own or (_encode_whole if has_private_fields(shape) else msgspec.msgpack.encode)
+        if own is None and keeps_offsets and contains(shape, DateTimeType):
+            own = self._encode = native_encoder(shape)
         self._own_encoder = own
         self._decode = decoder(shape, ARGUMENTS) if has_post_init(shape) else None
 

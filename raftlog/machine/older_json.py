@@ -106,7 +106,7 @@ def _decode_each_argument(
                     field.name
                 ) from None
     built = objects.keys() - arguments.keys()
-    converted = call.rules.convert_input(call.shapes[0](**arguments, **dict.fromkeys(built, msgspec.UNSET)))
+    converted = call.rules.convert(call.shapes[0](**arguments, **dict.fromkeys(built, msgspec.UNSET)))
     return tuple(
         codec_of(field.type, ARGUMENTS).decode(objects[field.name]) if field.name in built else value
         for field, value in zip(call.parameters, converted, strict=True)

@@ -1,8 +1,7 @@
 """Decides which types may appear in commands, results and state, and encodes values identically on every replica.
 
-`Machine` validates the annotations of each subclass with `why_unsupported`. Results go through the fast
-`encode_result`, with `encode_sorted` and `encode_whole` as fallbacks for dicts with non-string keys and for private
-fields.
+`Machine` validates the annotations of each subclass with `why_unsupported`. The encoders here sort dicts, as results
+did below feature level `KEEPS_VALUES`; `value_encoders` chooses among them.
 """
 
 import copy
@@ -62,7 +61,7 @@ def contains(annotation: Any, kinds: type | tuple[type, ...]) -> bool:
 
 
 encode_result = msgspec.msgpack.Encoder(order="deterministic").encode
-"""Encodes results, errors and events with sorted dict keys, since a restore may change the order of a dict."""
+"""Encodes a value with its dicts and sets sorted."""
 
 SORTS_ALL_KEYS = 2
 """The feature level from which results may contain dicts with non-string keys. Below it, such a result is a fault."""

@@ -13,7 +13,6 @@ from typing import Any
 
 import msgspec
 
-from raftlog.core.versions import LEVEL
 from raftlog.machine.method import Call, Method
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.serialization import USER_ERRORS
@@ -103,10 +102,7 @@ def merge_results(call: Call, body: bytes, results: Sequence[Result]) -> Result:
     if failures := [result for result in results if result.kind is not Kind.OK]:
         return failures[0]
     value = call.merge(_arguments(call, body), [call.decode_result(result.body) for result in results])
-    try:
-        return Result(Kind.OK, call.encode_result(value))
-    except TypeError:
-        return Result(Kind.OK, call.encode_other(value, LEVEL))
+    return Result(Kind.OK, call.encode_result(value))
 
 
 def partial_command_reason(confirmed: int, shards: int, failed_shard: int, error: str) -> str:

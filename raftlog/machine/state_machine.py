@@ -393,7 +393,11 @@ class Context:
                 f"timers need feature level {HAS_TIMERS}, and the cluster is at {self.level}: upgrade all its members"
             )
         convert = self._to_milliseconds if self.level >= REQUIRES_UNITS else None
-        call, stored = encode_timer_call(method, args, convert), None if name is None else stored_name(name)
+        level = self.level if self._outlet is None else min(self.level, self._outlet.max_level)
+        call, stored = (
+            encode_timer_call(method, args, level, convert),
+            None if name is None else stored_name(name),
+        )
         change_type = self._change_type(keep_on_error)
         self.timer_changes.append(change_type(self.ordinal, stored, call, due, trusts_clock, self.version))
 
@@ -613,7 +617,7 @@ class StateMachine(ABC):
                 f"{cls.__name__}.emits lists the event types of the class: rename the member"
             )
         if emits is not None:
-            cls.emits = (*cls.emits, *as_tuple(emits))
+            cls.emits = tuple(dict.fromkeys((*cls.emits, *as_tuple(emits))))
         check_events(cls.__name__, cls.emits)
 
     def _succeed(self, old: StateMachine) -> None:

@@ -106,7 +106,10 @@ def _validate_time(time: object, or_else: str) -> Micros:
 
 
 def encode_timer_call(
-    method: object, args: Sequence[object], convert_duration: Callable[[Any, str], Any] | None = None
+    method: object,
+    args: Sequence[object],
+    level: int,
+    convert_duration: Callable[[Any, str], Any] | None = None,
 ) -> bytes:
     """Encode the command that a timer runs. `method` is `Shop.close`, `self.close`, or an already encoded command.
 
@@ -121,7 +124,7 @@ def encode_timer_call(
         raise TypeError(f"a timer runs a command, and {name} is none: write @command above the method")
     if convert_duration is not None and call.durations is not None:
         args, _ = call.durations.convert(args, {}, convert_duration)
-    body: bytes = call.encode_for_timer(*args)
+    body: bytes = call.encode_at(level, args)
     try:
         call.decode(body)
     except ValueError as error:  # fail now, in the command that made the mistake

@@ -30,6 +30,7 @@ from raftlog.machine.serialization import MachineRefused, encode_result, split_c
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.tracking.plan import Plan, plan_for
 from raftlog.machine.tracking.state import SLOT, idle_state, tracked_state
+from raftlog.machine.value_encoders import max_result_level
 from raftlog.machine.values.ordered_sets import order_attributes
 from raftlog.machine.values.type_tree import UnknownZone, is_table, without_table_alias
 from raftlog.machine.values.validation import InvalidValue
@@ -58,7 +59,9 @@ _MAX_DEPTH = 500
 class _DispatchTable:
     """The dispatch table for the commands, or the queries, of one class. A single decoder handles all of them."""
 
-    def __init__(self, calls: Sequence[Call]) -> None:
+    def __init__(self, calls: Sequence[Call], max_level: int = LEVEL) -> None:
+        self.max_level = max_level
+        """The highest feature level for which results are encoded."""
         self.rows: dict[type, Call] = {shape: call for call in calls for shape in call.shapes}
         self.decode = calls_decoder(calls)
         self.needs_check = any(call.has_rules or not call.is_native for call in calls)
@@ -126,7 +129,7 @@ class Machine(StateMachine):
       `list.append(items, item)`. `check_machine` reports such a write.
     - A command whose result is too large to send has not raised, so its changes remain.
     - Constants are annotated with `ClassVar`, or with `Final` and a value.
-    - A stored `datetime` keeps its `ZoneInfo`. An argument or a result travels in UTC.
+    - A stored `datetime` keeps its `ZoneInfo`. An argument or a result keeps its UTC offset.
     - A method that a command calls is part of that command. To undo only that part, use `Context.savepoint`.
     - Each command finds the caches of `cached_property`, `cache` and `lru_cache` empty, on the class and on the
       values in its state; queries share them until the next command. A class with its own `capture` manages its
@@ -292,11 +295,10 @@ class Machine(StateMachine):
             else:
                 value = row.run(self, *msgspec.structs.astuple(call))
         except MachineError as error:
-            return _declared_error(row, error, context.level)
-        try:
-            return _RETURNED_NONE if value is None else Result(_OK, row.encode_result(value))
-        except TypeError:
-            return Result(_OK, row.encode_other(value, context.level))
+            return _declared_error(row, error, min(context.level, self._commands.max_level))
+        if value is None:
+            return _RETURNED_NONE
+        return Result(_OK, row.encode_result(value, min(context.level, self._commands.max_level)))
 
     def apply_run(
         self, commands: Sequence[Command], context: Context, results: list[Result], end: int
@@ -340,12 +342,18 @@ class Machine(StateMachine):
                         case arguments:
                             value = row.run(self, *arguments)
             except MachineError as error:
-                append(_declared_error(row, error, context.level))
+                append(_declared_error(row, error, min(context.level, self._commands.max_level)))
                 continue
-            try:
-                append(_RETURNED_NONE if value is None else Result(_OK, row.encode_result(value)))
-            except TypeError:
-                append(Result(_OK, row.encode_other(value, context.level)))
+            if value is None:
+                append(_RETURNED_NONE)
+                continue
+            if (shortcut := row.result_shortcut) is not None:
+                try:
+                    append(Result(_OK, shortcut(value)))
+                    continue
+                except TypeError:
+                    pass
+            append(Result(_OK, row.encode_result(value, min(context.level, self._commands.max_level))))
 
     def query(self, query: bytes) -> Result:
         if self._raftlog_plan is not None and (state := idle_state(self)) is not None:
@@ -363,10 +371,7 @@ class Machine(StateMachine):
             value = row.run(self, *msgspec.structs.astuple(call))
         except MachineError as error:
             return _declared_error(row, error, LEVEL)  # only this node answers
-        try:
-            return Result(_OK, row.encode_result(value))
-        except TypeError:
-            return Result(_OK, row.encode_other(value, LEVEL))
+        return Result(_OK, row.encode_result(value))
 
     def check(self, body: bytes, *, query: bool = False) -> str | None:
         """Return why a call matches no method, naming the method and the argument, or None if the call is valid."""
@@ -405,7 +410,8 @@ class Machine(StateMachine):
 
         raftlog cannot roll back a state that you save yourself. A command must then raise before it changes that
         state, a query must not change it, and there are no savepoints. A failed command's events and timer changes
-        are still discarded.
+        are still discarded. Nor can raftlog know whether your `restore` keeps the order of dicts and the offsets of
+        datetimes, so the results, errors and events of commands are sorted and in UTC. Those of queries are not.
 
         Raises:
             MachineRefused: an attribute is set but not annotated, or annotated but not set.
@@ -488,7 +494,7 @@ def _build_tables(cls: type[Machine]) -> None:
     calls = [method.call for method in machine_methods(cls).values()]
     if cls._state is not None and cls._state.with_sets:
         calls = [_ordering_sets(call, cls._state.with_sets) for call in calls]
-    cls._commands = _DispatchTable([call for call in calls if not call.is_query])
+    cls._commands = _DispatchTable([call for call in calls if not call.is_query], max_result_level(cls))
     cls._queries = _DispatchTable([call for call in calls if call.is_query])
     cls.checked_from = _checked_from(cls)
 

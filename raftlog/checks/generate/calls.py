@@ -12,8 +12,10 @@ from raftlog.checks.generate.values import CannotGenerate, KnownValues, ValueGen
 from raftlog.machine.calls import decode_result
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Result
+from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
+from raftlog.machine.values.validation import ConvertedValue
 
 _ATTEMPTS: Final = 50
 """Max attempts to generate a call that meets the constraints of its annotations."""
@@ -93,11 +95,13 @@ class CallGenerator:
         call, last_problem = method.call, ""
         for _ in range(_ATTEMPTS):
             try:
-                body = call.encode_decoded(
-                    *call.rules.convert_input(call.shapes[0](*self._arguments(method)))
-                )
+                body = call.encode_decoded(*call.rules.convert(call.shapes[0](*self._arguments(method))))
+                if call.has_rules:
+                    call.rules.check(call.decode(body))
             except CannotGenerate:
                 raise
+            except ConvertedValue as error:
+                raise MachineRefused(f"{call.where}: {error}") from None
             except (TypeError, ValueError) as error:  # a __post_init__ refuses the values, or changes them
                 last_problem = str(error)
                 continue

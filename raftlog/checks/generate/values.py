@@ -29,7 +29,7 @@ from raftlog.machine.values.models import fields_of_class, is_root_model, rules_
 from raftlog.machine.values.nodes import JsonType, PydanticClass, TextType, Validated, classes_of
 from raftlog.machine.values.object_fields import field_names
 from raftlog.machine.values.ordered_sets import in_order
-from raftlog.machine.values.validation import InvalidValue, build_from_fields, input_converter
+from raftlog.machine.values.validation import ConvertedValue, InvalidValue, build_from_fields, input_converter
 
 _LIBRARY_PACKAGES: Final = sys.stdlib_module_names | {"raftlog"}
 _MAX_KEPT: Final = 12
@@ -232,7 +232,9 @@ class ValueGenerator:
             value = self._candidate(node, name, is_retry=attempt > 0)
             try:
                 self._converters[id(node)][1](value)
-            except (InvalidValue, TypeError, AttributeError) as error:  # a validator may expect another type
+            except ConvertedValue as error:  # other values may pass, but real calls would fail
+                raise error.within(name) from None
+            except (InvalidValue, TypeError) as error:
                 problem = error
             else:
                 return value

@@ -266,7 +266,7 @@ class Engine:
         self._check_loop()
         answer: asyncio.Future[Result] = self._loop.create_future()
         call = PendingCall(body, COMMAND, machine, version, self.time + timeout, len(body), method, answer)
-        call.client_id, call.sequence, call.key_call_hash = key_fields(key, body)
+        call.client_id, call.sequence, call.key_call_hash = key_fields(key, body, method)
         call.sender_fields = () if alias is None else (0, False, alias)
         if is_probe:
             _turn_into_probe(call)

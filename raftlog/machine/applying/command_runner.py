@@ -64,6 +64,7 @@ from raftlog.machine.state_machine import (
 from raftlog.machine.timer_requests import KeptTimerChange, TimerChange
 from raftlog.machine.typed_machine import NO_MATCHING_METHOD
 from raftlog.machine.undo import Undo
+from raftlog.machine.value_encoders import max_result_level
 
 R = TypeVar("R")
 
@@ -186,7 +187,7 @@ class CommandRunner:
         self.leader_view.admission_of = None
         if isinstance(machine, WatchesLeader):
             machine.attach_leader_view(self.leader_view)
-        self.event_buffer = EventBuffer(machine.name, machine.emits)
+        self.event_buffer = EventBuffer(machine.name, machine.emits, max_result_level(type(machine)))
         old = self.context
         new = self.context = Context(
             group=self._group, outlet=self.event_buffer, level=level, bind=self.sessions.bind

@@ -9,14 +9,18 @@ from typing import Any, Final
 from raftlog.core.versions import SANDBOXES_COMMANDS
 from raftlog.machine.applying.partial_updates import partial_updates_of
 from raftlog.machine.applying.state_classes import state_classes, with_bases
+from raftlog.machine.calls import received_arguments
 from raftlog.machine.errors import MachineError
+from raftlog.machine.method import Method, QueryMethod
 from raftlog.machine.sandbox.calls import sandbox_of
 from raftlog.machine.state_machine import Context
 from raftlog.machine.tracking.objects import watch_between_calls
 from raftlog.machine.tracking.state import SLOT, TrackedState, idle_state, tracked_state
+from raftlog.machine.tracking.undo_log import running
 from raftlog.machine.tracking.value_tree import copy_tree, nodes_in
 from raftlog.machine.values.cache_costs import CacheCosts
 from raftlog.machine.values.caches import StateCaches
+from raftlog.machine.values.durations import has_durations
 
 _CONSTRUCTORS: Final = ("__init__", "__post_init__", "__attrs_post_init__")
 
@@ -26,15 +30,17 @@ def call_directly(
     machine: Any,
     args: Sequence[Any],
     kwargs: Mapping[str, Any],
-    *,
-    is_query: bool,
+    method: Method[..., ..., Any] | None,
 ) -> Any:
     """Run a method or hook as a transaction, unless raftlog or an enclosing call is in charge of the instance."""
+    is_query = isinstance(method, QueryMethod)
     is_new = getattr(machine, SLOT, None) is None
     if is_new and _is_under_construction(machine):
         return function(machine, *args, **kwargs)
     if (state := tracked_state(machine)) is not None and state.is_managed:
         return function(machine, *args, **kwargs)
+    if method is not None and state is not None and running.state is not state:
+        args, kwargs = _as_received(method, args, kwargs)
     contexts = [each for each in (*args, *kwargs.values()) if isinstance(each, Context)]
     call: Callable[[], Any] = partial(function, machine, *args, **kwargs)
     if state is not None:
@@ -43,6 +49,20 @@ def call_directly(
     if (sandbox := sandbox_of(cls)) is None or (contexts and contexts[0].level < SANDBOXES_COMMANDS):
         return call()
     return sandbox.run_plain(contexts[0] if contexts else None, call, is_query=is_query)
+
+
+def _as_received(
+    method: Method[..., ..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
+) -> tuple[Sequence[Any], Mapping[str, Any]]:
+    """Apply to the arguments what every entrance does: pydantic's rules, and an offset in place of a named zone."""
+    call = method.call
+    if method.convert is not None or not (call.has_rules or call.has_datetimes):
+        return args, kwargs
+    bound = method.__signature__.bind_partial(None, *args, **kwargs)
+    sent = {name: bound.arguments[name] for name in call.names if name in bound.arguments}
+    received = zip(call.parameters, received_arguments(method, **sent), strict=True)
+    bound.arguments.update((field.name, value) for field, value in received if not has_durations(field.type))
+    return bound.args[1:], bound.kwargs
 
 
 def _run_transaction(

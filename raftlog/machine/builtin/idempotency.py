@@ -25,6 +25,7 @@ import msgspec
 from raftlog.core.entry import HANDLER, Command, KeyId
 from raftlog.core.ids import Micros
 from raftlog.core.versions import HAS_HANDLERS, KNOWS_CALLERS, LEVEL, SHARES_KEYS
+from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.values.codec import without_unset_fields
 
@@ -55,11 +56,11 @@ REJECTED: Final = frozenset((Kind.ERROR, Kind.BAD_COMMAND, Kind.SKIPPED))
 """The kinds of stored results whose commands had no effect."""
 
 
-def key_fields(key: str, body: bytes) -> tuple[int, int, int]:
+def key_fields(key: str, body: bytes, method: Call | None = None) -> tuple[int, int, int]:
     """Return the `client_id`, `sequence` and `answered_below` of the command `body` with an idempotency key."""
     digest = hashlib.sha256(key.encode(errors="surrogatepass")).digest()
-    # A repeated request gets other values from a default such as `uuid4`.
-    call = hashlib.sha256(without_unset_fields(body)).digest()
+    # A repeated request gets other values from a default such as `uuid4`, and may list a dict in another order.
+    call = hashlib.sha256(without_unset_fields(body if method is None else method.normalized(body))).digest()
     return (
         int.from_bytes(digest[:8]) | FIRST_KEY_ID,
         int.from_bytes(digest[8:16]) or 1,

@@ -4,10 +4,8 @@
 - `models`: reads the declarations of pydantic's classes.
 - `codec`: encodes and decodes the values of such a tree, without running any validator.
 - `validation`: runs pydantic's validation, before a call enters the log.
-- `output_schema`: the rules of pydantic that hold for a value that is already converted.
-- `validator_effects`: tells validators that convert from those that only check.
+- `limits`: which of pydantic's limits and validators run where.
 - `validator_methods`: the validators that a plain class declares as methods.
-- `converter_warning`: names the fields and parameters whose rules may be skipped.
 - `object_fields`: the fields of objects, and the data that an object would lose.
 - `unstored`: the rules for attributes that are no fields.
 - `references`: finds the values that the running code can no longer reach.

@@ -14,7 +14,7 @@ import math
 import struct
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from datetime import UTC
+from datetime import UTC, datetime, timedelta
 from enum import Enum
 from functools import cached_property
 from itertools import chain, cycle, repeat
@@ -51,13 +51,13 @@ from raftlog.machine.values.object_fields import (
 )
 from raftlog.machine.values.ordered_sets import ORDERED, PLAIN, OrderedSet, in_order
 from raftlog.machine.values.type_tree import is_native, type_tree, zone_named
-from raftlog.machine.values.validator_effects import assigned_by
 
 MAX_JSON_DEPTH: Final = 64
 TYPE_KEY: Final = "$type"
 UNSET_KEY: Final = "$defaulted"
 EXTRA_KEY: Final = "$extra"
 
+_MINUTE = timedelta(minutes=1)
 _ERRORS = (TypeError, ValueError, OverflowError)
 _LIMITS = ("gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern", "tz")
 _NO_ENCODING = Raw(encode(msgspec.msgpack.Ext(0, b"")))
@@ -75,7 +75,11 @@ class Use(NamedTuple):
     """The rules that differ between arguments, results and state."""
 
     is_result: bool = False
-    """Whether dicts are sorted, and the further fields of a subclass are dropped."""
+    """Whether the further fields of a subclass are dropped."""
+    is_sorted: bool = False
+    """Whether dicts are sorted."""
+    keeps_offsets: bool = False
+    """Whether a datetime outside a model keeps its offset. The state keeps whole zones in any case."""
     is_state: bool = False
     """Whether an int stays an int under `float`, so that a restored replica computes like the others."""
     is_in_model: bool = False
@@ -87,9 +91,12 @@ class Use(NamedTuple):
     """Gets each datetime or time with an unusual zone and its decoded copy, and may reject the value."""
 
 
-ARGUMENTS: Final = Use()
-RESULTS: Final = Use(is_result=True)
+ARGUMENTS: Final = Use(keeps_offsets=True)
+RESULTS: Final = Use(is_result=True, keeps_offsets=True)
 """The use for results, errors and events."""
+ARGUMENTS_IN_UTC: Final = Use()
+SORTED_RESULTS: Final = Use(is_result=True, is_sorted=True)
+"""The two uses below feature level `KEEPS_VALUES`."""
 STATE: Final = Use(is_state=True)
 
 
@@ -113,7 +120,7 @@ def own_decoder(annotation: Any, use: Use) -> Callable[[Any], Any] | None:
     # msgspec would take the `Field(...)` of a pydantic dataclass for the default itself.
     fields = (field for node in walk_type(tree) if isinstance(node, OBJECT_TYPES) for field in node.fields)
     has_defaults = any(isinstance(field.default_factory, CallerDefault) for field in fields)
-    has_hooks = use.is_result and any(map(_has_changing_hook, walk_type(tree)))
+    has_hooks = use.is_result and any(map(_has_hook, walk_type(tree)))
     if native and not has_defaults and not has_hooks and not has_node(tree, PydanticClass):
         return None
     return codec_of(tree, use._replace(takes_any_default=not native or use.is_state)).decode
@@ -179,6 +186,7 @@ class _Scalar(Codec):
     def __init__(self, node: shapes.Type, use: Use) -> None:
         super().__init__(node, use)
         cls: Any = self.classes[0]
+        self._keeps_offset = use.keeps_offsets and cls is datetime
         annotation: Any = Annotated[cls, msgspec.Meta(**self._limits)] if self._limits else cls
         if use.is_state and cls in (int, float):
             annotation |= bool if cls is int else int | bool
@@ -191,7 +199,14 @@ class _Scalar(Codec):
     def plain(self, value: Any) -> Any:
         if type(value) not in self.classes or (type(value) is int and value.bit_length() >= 64):
             encode(value)  # fails while the enclosing codecs can still name the field
-        return value
+        return with_offset(value) if self._keeps_offset else value
+
+
+def with_offset(value: Any) -> Any:
+    """Return a datetime outside UTC as text, and any other value as it is. RFC 3339 has no offsets with seconds."""
+    if isinstance(value, datetime) and (offset := value.utcoffset()) and not offset % _MINUTE:
+        return datetime.isoformat(value)
+    return value
 
 
 class _Zoned(Codec):
@@ -268,7 +283,7 @@ class _Json(Codec):
         if isinstance(value, list | tuple):
             return [*map(self.plain, value, repeat(depth + 1))]
         if isinstance(value, dict) and all(isinstance(key, str) for key in value):
-            keys = sorted(value) if self.use.is_result else value
+            keys = sorted(value) if self.use.is_sorted else value
             return dict(zip(keys, map(self.plain, map(value.get, keys), repeat(depth + 1)), strict=True))
         got = "a dict whose keys are not strings" if isinstance(value, dict) else f"`{type(value).__name__}`"
         raise Mismatch(f"Expected a JSON value, got {got}: convert the value, or annotate its exact type")
@@ -313,7 +328,7 @@ class _Dict(Codec):
     def plain(self, value: Any) -> Any:
         if not isinstance(value, Mapping):
             raise self._mismatch(value)
-        pairs = [(key, value[key]) for key in in_order(value)] if self.use.is_result else value.items()
+        pairs = [(key, value[key]) for key in in_order(value)] if self.use.is_sorted else value.items()
         items = _map_items([part.plain for part in self._parts], chain.from_iterable(pairs), per_index=2)
         return Raw(map_head(len(value)) + encode(items)[len(array_head(len(items))) :])
 
@@ -470,7 +485,7 @@ class _Record(Codec):
             node, "forbid_unknown_fields", False
         )
         self._may_hide_attributes = type(node) is shapes.DataclassType and has_own_init(self._cls)
-        self._undoes_hook = use.is_result and _has_changing_hook(node)
+        self._undoes_hook = use.is_result and _has_hook(node)
         self.wire = (list if self._is_array else dict,)
         self.tag = getattr(node, "tag", None)
         self._head = (
@@ -489,7 +504,7 @@ class _Record(Codec):
             if not self.use.is_result and (unknown := [key for key in value if key not in self._keys]):
                 raise Mismatch(f"The key {unknown[0]!r} is not declared, and would be dropped")
             fields = {field.key: field for field in self._fields}
-            keys = self._keys if self.use.is_result else value
+            keys = self._keys if self.use.is_sorted else value
             return {key: fields[key].plain(value[key]) for key in keys if key in value and key in fields}
         if type(value) is not self._cls:
             if self.use.takes_fields and not isinstance(value, self._cls):
@@ -661,15 +676,12 @@ class _Model(_Record):
         return model
 
 
-def _has_changing_hook(node: shapes.Type) -> bool:
-    """Return whether a type is a class whose post-init hook may change its fields."""
+def _has_hook(node: shapes.Type) -> bool:
+    """Return whether a type is a class with a post-init hook, which may change its fields."""
     if not isinstance(node, shapes.StructType | shapes.DataclassType):
         return False
     cls = classes_of(node)[0]
-    return any(
-        assigned_by(getattr(cls, hook, None), cls, in_any_container=True)
-        for hook in ("__post_init__", "__attrs_post_init__")
-    )
+    return hasattr(cls, "__post_init__") or hasattr(cls, "__attrs_post_init__")
 
 
 def _is_other_value(held: Any, sent: Any) -> bool:

@@ -1,8 +1,8 @@
 """Runs pydantic's limits and validators on arguments, before a call enters the log. Replay never validates.
 
-Raw input is *converted* once, where it enters: pydantic fills in defaults, and validators may change the value. An
-object that a Python caller has built is not raw input. The client and a node then *check* a decoded copy against the
-rules of `output_schema`, because nothing may have validated an object, or it may have changed since.
+Every entrance *converts* what it gets: pydantic builds its classes from JSON or dicts, and parses types such as
+`HttpUrl`. The client and a node then *check* a decoded copy, because nothing may have validated an object, or it may
+have changed since. `limits` says which rules apply where.
 """
 
 import copy
@@ -17,8 +17,8 @@ import msgspec
 from msgspec import inspect as shapes
 
 from raftlog.machine.values import models
-from raftlog.machine.values.codec import ARGUMENTS, UnionCodec, codec_of
-from raftlog.machine.values.converter_warning import Place
+from raftlog.machine.values.codec import ARGUMENTS, UnionCodec
+from raftlog.machine.values.limits import ChangedValue, input_validator, is_default, output_validator
 from raftlog.machine.values.nodes import (
     OBJECT_TYPES,
     ObjectType,
@@ -30,38 +30,23 @@ from raftlog.machine.values.nodes import (
     walk_type,
 )
 from raftlog.machine.values.object_fields import field_names, set_field
-from raftlog.machine.values.output_schema import has_converter, is_default, output_validator
-from raftlog.machine.values.validator_effects import EVERYTHING
-from raftlog.machine.values.validator_methods import (
-    converted_by_methods,
-    schema_of_methods,
-    validator_methods,
-)
+from raftlog.machine.values.validator_methods import schema_of_methods, validator_methods
 from raftlog.util.picklable_error import Portable
 from raftlog.util.text import printable
 
 
 class _Mode(Enum):
-    """What is done to a value, which depends on where the value comes from."""
+    """What is done to a value."""
 
-    JSON = auto()
-    """Convert everything: the value and its objects were read from JSON. pydantic has built its own classes."""
-    BARE = auto()
-    """Convert what a Python caller passes, except for its objects."""
-    BUILT = auto()
-    """Convert only what lacks the annotated type: the value is part of an object that the caller has built."""
+    CONVERT = auto()
+    """Convert everything except the instances of pydantic's classes."""
     FOR_PYDANTIC = auto()
     """Convert only the fields of dataclasses and structs. pydantic gets the value next, and trusts such instances."""
     CHECK = auto()
-    CHECK_UNCONVERTED = auto()
-    """Check a bare value that is sent without conversion. The node will take it for a converter's output."""
-    CHECK_OBJECTS = auto()
-    """Check only the objects in a value. The value's other rules are for the input of its class's converter."""
 
 
 Step: TypeAlias = Callable[[Any], Any]
 _Visit: TypeAlias = Callable[[_Mode, Any], Any]
-_CHECKS = (_Mode.CHECK, _Mode.CHECK_OBJECTS)
 
 _MAX_QUOTED = 60
 _MAX_REASON = 500
@@ -79,7 +64,11 @@ class InvalidValue(Portable, ValueError):
     def within(self, step: str | int) -> InvalidValue:
         """Return this error as the enclosing value reports it. `step` is a field name, a key or an index."""
         head = f"[{step}]" if isinstance(step, int) else shorten(step)
-        return InvalidValue(self.reason, head + ("." if self.path[:1] not in ("", "[") else "") + self.path)
+        return type(self)(self.reason, head + ("." if self.path[:1] not in ("", "[") else "") + self.path)
+
+
+class ConvertedValue(InvalidValue):
+    """A validator has converted a value where it may only check. That is a mistake of the class, not of its caller."""
 
 
 def shorten(text: str) -> str:
@@ -99,25 +88,16 @@ def has_rules(node: shapes.Type) -> bool:
 class ArgumentRules:
     """The rules for a method's arguments. Methods take a call's struct, and raise `InvalidValue`."""
 
-    def __init__(self, call: shapes.StructType, place: Place) -> None:
-        """Collect the rules, and warn of those that may be skipped."""
-        self._fields = _Fields(call, place, is_call=True)
+    def __init__(self, call: shapes.StructType) -> None:
+        self._fields = _Fields(call)
 
     def convert(self, call: Any) -> tuple[Any, ...]:
-        """Return a Python caller's arguments, converted except for the objects that the caller has built."""
-        return msgspec.structs.astuple(self._fields.visit(_Mode.BARE, call))
+        """Return the converted arguments of a call."""
+        return msgspec.structs.astuple(self._fields.visit(_Mode.CONVERT, call))
 
     def convert_named(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        """Convert some of a Python caller's arguments, as `convert` does."""
-        return dict(self._fields.visit(_Mode.BARE, arguments))
-
-    def convert_input(self, call: Any) -> tuple[Any, ...]:
-        """Return the converted arguments of a call that was read from JSON, or generated."""
-        return msgspec.structs.astuple(self._fields.visit(_Mode.JSON, call))
-
-    def check_unconverted(self, call: Any) -> None:
-        """Check the rules for input on the bare arguments of a call that is sent as given."""
-        self._fields.visit(_Mode.CHECK_UNCONVERTED, call)
+        """Convert some of a call's arguments."""
+        return dict(self._fields.visit(_Mode.CONVERT, arguments))
 
     def check(self, call: Any) -> None:
         """Check converted arguments. Pass a decoded copy, which validators may change."""
@@ -126,7 +106,7 @@ class ArgumentRules:
 
 def input_converter(node: shapes.Type) -> Step:
     """Return a function that converts raw input of a type, or raises `InvalidValue`."""
-    return partial(_visitor(node, Place()), _Mode.JSON)
+    return partial(_visitor(node), _Mode.CONVERT)
 
 
 _fields_by_class: dict[Any, _Fields] = {}
@@ -136,7 +116,7 @@ def build_from_input(node: PydanticClass, fields: dict[str, Any]) -> Any:
     """Build a pydantic dataclass from fields that were read from JSON, whose plain objects are not yet converted."""
     if node.cls not in _fields_by_class:
         with_objects = tuple(field for field in node.fields if has_node(field.type, OBJECT_TYPES))
-        _fields_by_class[node.cls] = _Fields(msgspec.structs.replace(node, fields=with_objects), Place())
+        _fields_by_class[node.cls] = _Fields(msgspec.structs.replace(node, fields=with_objects))
     revalidates = (
         getattr(classes_of(node)[0], "__pydantic_config__", {}).get("revalidate_instances") == "always"
     )
@@ -153,7 +133,11 @@ def run_validator(validate: Step, value: Any, *, skipped_steps: int = 0) -> Any:
         return validate(value)
     except ValidationError as errors:
         first = errors.errors(include_url=False)[0]
-    error = InvalidValue(printable(first["msg"][:_MAX_REASON]))
+    cause = first.get("ctx", {}).get("error")
+    is_converted = isinstance(cause, ChangedValue)
+    error = (
+        ConvertedValue(str(cause)) if is_converted else InvalidValue(printable(first["msg"][:_MAX_REASON]))
+    )
     # pydantic also lists which validator of a union has failed.
     for step in reversed(first["loc"][skipped_steps:]):
         error = error if str(step).startswith("function-") else error.within(step)
@@ -194,20 +178,20 @@ def _with_item(container: Any, path: Sequence[str | int], item: Any) -> Any:
     return items | {path[0]: _with_item(items.get(path[0]), path[1:], item)}
 
 
-def _visitor(node: shapes.Type, place: Place) -> _Visit:
+def _visitor(node: shapes.Type) -> _Visit:
     if not has_rules(node):
         return _unchanged
     if isinstance(node, PydanticClass):
-        check = output_validator(adapter_of(node.cls).core_schema, {}, place.at(None, ""))
-        if opaque := {classes_of(part)[0]: _visitor(part, place) for part in _opaque_objects(node)}:
+        check = output_validator(adapter_of(node.cls).core_schema, {})
+        if opaque := {classes_of(part)[0]: _visitor(part) for part in _opaque_objects(node)}:
             check = partial(_check_opaque, opaque, check)
         return partial(_in_pydantic_class, node, check)
     if isinstance(node, OBJECT_TYPES):
-        return partial(_in_object, node, _Fields(node, place))
-    visits = [_visitor(child, place) for child in children(node)]
+        return partial(_in_object, node, _Fields(node))
+    visits = [_visitor(child) for child in children(node)]
     match node:
         case Validated():
-            return _Annotation(node, visits[0], place).visit
+            return _Annotation(node, visits[0]).visit
         case shapes.Metadata():
             return visits[0]
         case shapes.UnionType():
@@ -225,8 +209,7 @@ def _unchanged(mode: _Mode, value: Any) -> Any:
 class _Annotation:
     """The rules of one `Annotated` type, or of a special type of pydantic."""
 
-    def __init__(self, node: Validated, inner: _Visit, place: Place) -> None:
-        from pydantic import BeforeValidator, Json
+    def __init__(self, node: Validated, inner: _Visit) -> None:
         from pydantic_core import SchemaError
 
         annotation, classes = node.annotation, classes_of(node)
@@ -239,7 +222,6 @@ class _Annotation:
             self._inner = inner
         parts = get_args(annotation)
         self._is_optional = type(None) in classes and parts[:1] == (Any,)
-        self._codec = codec_of(node, ARGUMENTS)
         config: dict[str, Any] = {"arbitrary_types_allowed": True}
         if not any(map(_limits_decimal, walk_type(node))):
             config["allow_inf_nan"] = True
@@ -248,49 +230,19 @@ class _Annotation:
         except SchemaError:  # pydantic's default engine has no look-around or backreferences
             config["regex_engine"] = "python-re"
             adapter = _adapter(annotation, config)
-        self._convert, self._check = (
-            adapter.validate_python,
-            output_validator(adapter.core_schema, config, place),
-        )
-        self.has_converter = partial(has_converter, adapter.core_schema, config)
-        self._check_unconverted = output_validator(adapter.core_schema, config, Place(), is_unconverted=True)
-        parsers: Any = (BeforeValidator, Json)
-        self._is_json = any(part is Json or type(part) is parsers[1] for part in parts[1:])
-        others = [part for part in parts[1:] if part is not Json and not isinstance(part, parsers)]
-        self._convert_parsed: Step | None = None
-        """Converts a value that needs no parsing. None if the annotation has no parser."""
-        if len(others) < len(parts[1:]):
-            self._convert_parsed = _adapter(Annotated[(parts[0], None, *others)], config).validate_python
+        self._convert = input_validator(adapter.core_schema, config)
+        self._check = output_validator(adapter.core_schema, config)
 
     def visit(self, mode: _Mode, value: Any) -> Any:
         if value is None and self._is_optional:
             if mode is _Mode.CHECK:
-                with suppress(TypeError, AttributeError):  # a limit, or a check that expects an object
+                with suppress(TypeError, ConvertedValue):  # a limit, or a check that expects an object
                     _run(self._check, None)
             return None
-        if mode is _Mode.BUILT:
-            return value if self._has_type(value) else self.visit(_Mode.BARE, value)
         value = self._inner(mode, value)
-        if mode is _Mode.CHECK_UNCONVERTED and self._has_type(value):
-            _run(self._check_unconverted, self._codec.decode(self._codec.encode(value)))
-        if mode in (_Mode.FOR_PYDANTIC, _Mode.CHECK_OBJECTS, _Mode.CHECK_UNCONVERTED):
+        if mode is _Mode.FOR_PYDANTIC:
             return value
-        try:
-            return _run(self._check if mode is _Mode.CHECK else self._convert, value)
-        except (TypeError, AttributeError, InvalidValue) as error:
-            # A parser of text, such as `Json`, cannot read a value that already has the annotated type.
-            is_rejected = mode is _Mode.CHECK or (isinstance(error, InvalidValue) and not self._is_json)
-            if is_rejected or not self._convert_parsed or isinstance(value, str) or not self._has_type(value):
-                raise
-        return _run(self._convert_parsed, value)
-
-    def _has_type(self, value: Any) -> bool:
-        """Return whether a node could decode a value as it is."""
-        try:
-            self._codec.decode(self._codec.encode(value))
-        except TypeError, ValueError, OverflowError, LookupError:
-            return False
-        return True
+        return _run(self._check if mode is _Mode.CHECK else self._convert, value)
 
 
 def _adapter(annotation: Any, config: Any) -> Any:
@@ -322,25 +274,13 @@ def _limits_decimal(node: shapes.Type) -> bool:
 class _Fields:
     """The rules for the fields of one class."""
 
-    def __init__(self, node: ObjectType, place: Place, *, is_call: bool = False) -> None:
+    def __init__(self, node: ObjectType) -> None:
         cls = get_origin(node.cls) or node.cls
-        self._converted = converted_by_methods(cls)
-        self._visits: list[tuple[shapes.Field, _Visit]] = []
-        for field in (field for field in node.fields if has_rules(field.type)):
-            own = (
-                place.at(None, f"parameter '{field.name}'")
-                if is_call
-                else place.at(cls, f"field '{field.name}'")
-            )
-            self._visits.append((field, _visitor(field.type, own)))
-            if self._converted & {field.name, EVERYTHING}:
-                own.warn()
+        self._visits = [(field, _visitor(field.type)) for field in node.fields if has_rules(field.type)]
         self.check_methods: Step | None = None
-        """Runs the class's `field_validator` and `model_validator` methods that only check."""
+        """Runs the class's `field_validator` and `model_validator` methods."""
         if validator_methods(cls):
-            converted = [field.name for field in node.fields if _may_convert(field.type)]
-            schema = schema_of_methods(cls, node.fields, converted)
-            self.check_methods = output_validator(schema, {}, place.at(cls, "a validator"))
+            self.check_methods = output_validator(schema_of_methods(cls, node.fields), {})
 
     def visit(self, mode: _Mode, value: Any) -> Any:
         """Visit the fields of an object or dict. Return a copy if any has changed."""
@@ -350,10 +290,7 @@ class _Fields:
             item = get(field.name, msgspec.UNSET)
             if item is msgspec.UNSET or is_default(item, field.default):
                 continue
-            is_output = mode is _Mode.CHECK and self._converted & {field.name, EVERYTHING}
-            if (
-                result := _at(field.name, visit, _Mode.CHECK_OBJECTS if is_output else mode, item)
-            ) is not item:
+            if (result := _at(field.name, visit, mode, item)) is not item:
                 changes[field.name] = result
         if not changes:
             return value
@@ -365,13 +302,6 @@ class _Fields:
         for name, item in changes.items():
             set_field(value, name, item)
         return value
-
-
-def _may_convert(node: shapes.Type) -> bool:
-    """Return whether a type has a converter outside its objects."""
-    if isinstance(node, Validated) and _Annotation(node, _unchanged, Place()).has_converter():
-        return True
-    return not isinstance(node, OBJECT_TYPES) and any(map(_may_convert, children(node)))
 
 
 def _opaque_objects(node: shapes.Type) -> Iterator[shapes.Type]:
@@ -408,23 +338,16 @@ def _at(place: str | int, visit: _Visit, mode: _Mode, value: Any) -> Any:
 
 
 def _in_pydantic_class(node: PydanticClass, check: Step, mode: _Mode, value: Any) -> Any:
-    if mode in _CHECKS:
+    if mode is _Mode.CHECK:
         return run_validator(check, value)
-    is_raw = isinstance(value, dict) and mode is not _Mode.CHECK_UNCONVERTED
-    return build_from_fields(node, value) if is_raw else value
+    return build_from_fields(node, value) if isinstance(value, dict) else value
 
 
 def _in_object(node: ObjectType, fields: _Fields, mode: _Mode, value: Any) -> Any:
-    # A `TypedDict` is a dict: like a list, it is as raw as the place that holds it.
-    is_object = not isinstance(node, shapes.TypedDictType)
-    if is_object and mode is _Mode.CHECK_UNCONVERTED:
-        return value
-    if is_object and mode in (_Mode.BARE, _Mode.BUILT):
-        mode = _Mode.BARE if isinstance(value, dict) else _Mode.BUILT
-    elif mode is _Mode.FOR_PYDANTIC and isinstance(node, shapes.DataclassType | shapes.StructType):
-        mode = _Mode.JSON
-    value = fields.visit(_Mode.CHECK if mode in _CHECKS else mode, value)
-    if fields.check_methods and mode in _CHECKS:
+    if mode is _Mode.FOR_PYDANTIC and isinstance(node, shapes.DataclassType | shapes.StructType):
+        mode = _Mode.CONVERT
+    value = fields.visit(mode, value)
+    if fields.check_methods and mode is _Mode.CHECK:
         run_validator(fields.check_methods, value)
     return value
 

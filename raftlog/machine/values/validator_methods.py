@@ -1,14 +1,13 @@
 """The `field_validator` and `model_validator` methods of plain classes, which no constructor runs."""
 
 import inspect
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from msgspec import NODEFAULT
 from msgspec.inspect import Field
 
 from raftlog.machine.values.models import is_constant_factory
-from raftlog.machine.values.validator_effects import EVERYTHING, converted_by
 from raftlog.util.annotations import annotations_of, signature_of
 
 
@@ -43,30 +42,16 @@ def validator_methods(cls: type) -> list[ValidatorMethod]:
     return list(methods.values())
 
 
-def converted_by_methods(cls: type) -> set[str]:
-    """Return the fields that a class's validators may change after the fields' own rules have run."""
-    names = set[str]()
-    for function, mode, fields in validator_methods(cls):
-        if mode != "before" and (changed := converted_by(function, cls)):
-            names.update(fields or changed)
-    return names
-
-
-def schema_of_methods(cls: type, declared: Sequence[Field], converted: Collection[str]) -> Any:
-    """Return a core schema that has only the validators of a class. pydantic cannot build one for every plain class.
-
-    Args:
-        declared: the fields of the class.
-        converted: the fields whose annotations have converters.
-    """
+def schema_of_methods(cls: type, declared: Sequence[Field]) -> Any:
+    """Return a core schema that has only the validators of a class. pydantic cannot build one for every plain class."""
     methods, fields = validator_methods(cls), {}
     # A validator sees the fields above its own. A type tree has another order.
     order = [name for base in reversed(cls.__mro__) for name in annotations_of(base)]
     for field in sorted(declared, key=lambda field: [*order, field.name].index(field.name)):
         name = field.name
-        schema: Any = {"type": "json" if name in converted else "any"}  # `json` stands for any converter
+        schema: Any = {"type": "any"}
         for method in methods:
-            if {name, EVERYTHING}.intersection(method.fields):
+            if {name, "*"}.intersection(method.fields):
                 schema = method.around(schema)
         if field.default is not NODEFAULT:  # pydantic does not validate a default
             schema = {"type": "default", "schema": schema, "default": field.default}

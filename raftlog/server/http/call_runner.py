@@ -237,7 +237,7 @@ def request_of(
 ) -> Request:
     """Encode a call for the request's sender. Raises CallFailure."""
     try:
-        body = method.call.encode_decoded(*arguments)
+        body = machine.dispatcher.for_level(method.call, method.call.encode_decoded(*arguments))
     except (
         TypeError,
         ValueError,

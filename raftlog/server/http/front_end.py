@@ -21,7 +21,7 @@ from aiohttp import web
 
 from raftlog.client import Client
 from raftlog.machine.call_errors import InvalidArgument
-from raftlog.machine.calls import check_unconverted
+from raftlog.machine.calls import received_arguments
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Now, Position
 from raftlog.machine.json_form import class_form
@@ -114,9 +114,12 @@ class FrontEndNode:
             raise HttpRefused(
                 501, f"this route needs {method.call.where}, which {machine.kind.name} has replaced"
             )
-        arguments = method.call.as_decoded(*args, **kwargs)
         try:
-            check_unconverted(own.call, *arguments)
+            arguments = (
+                received_arguments(own, *args, **kwargs)
+                if own.call.has_rules
+                else method.call.as_decoded(*args, **kwargs)
+            )
         except InvalidArgument as error:
             raise HttpRefused.of(failure_of(request, machine, own, error)) from None
         result: R = await run_call(

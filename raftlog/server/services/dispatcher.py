@@ -19,6 +19,7 @@ import msgspec
 
 from raftlog.core.entry import AuthenticatedCommand, Command
 from raftlog.core.ids import GroupId, Index
+from raftlog.core.versions import KEEPS_VALUES
 from raftlog.machine.builtin.idempotency import NO_KEYS_YET, key_fields
 from raftlog.machine.builtin.sessions import NOT_RUN, PROBE
 from raftlog.machine.call_errors import CallFailed, CallForbidden, CallTooLarge
@@ -270,7 +271,8 @@ class Dispatcher:
             return await run_adapted(
                 partial(gateway.run if gateway else self._query_here, group), query, request.method
             )
-        identity = key_fields(request.key, body) if request.key else request.session
+        body = self.for_level(request.method, body)
+        identity = key_fields(request.key, body, request.method) if request.key else request.session
         command = (
             Command(*identity, SESSIONS, 1, PROBE)
             if request.is_probe
@@ -285,6 +287,12 @@ class Dispatcher:
         # A group of an earlier feature level takes a key for the id of a session.
         is_unsupported = request.key and response.result.kind is Kind.SESSION_EXPIRED
         return Response(NO_KEYS_YET, response.reflected) if is_unsupported else response
+
+    def for_level(self, method: Call | None, body: bytes) -> bytes:
+        """Return a call in UTC while the cluster's level is such that a restart would drop offsets from the state."""
+        if method is None or not method.has_datetimes:
+            return body
+        return body if self.node.status().membership.versions.level >= KEEPS_VALUES else method.in_utc(body)
 
     async def _query_here(self, group: GroupId, query: Query, signatures: bytes) -> Response:
         level = Level(LevelKind(query.level), query.bound)

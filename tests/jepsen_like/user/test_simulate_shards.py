@@ -5,13 +5,12 @@ import re
 from typing import Annotated
 
 import pytest
-from pydantic import AfterValidator, Field
+from pydantic import StringConstraints
 
 from jepsen_like import SimulationFailed, simulate
 from raftlog import (
     ANY_SHARD,
     Context,
-    ConverterWarning,
     InvalidArgument,
     Machine,
     MachineError,
@@ -157,34 +156,19 @@ def test_a_call_that_fits_any_shard_runs() -> None:
     simulate(Batches, workload, **BRIEF)
 
 
-with pytest.warns(ConverterWarning, match="parameter 'name' of Guests.greet"):
+class Guests(Machine):
+    names: tuple[str, ...] = ()
 
-    class Guests(Machine):
-        names: tuple[str, ...] = ()
-
-        @command(shard_by="name")
-        def greet(
-            self, name: Annotated[str, Field(max_length=3), AfterValidator(lambda name: name + "~")]
-        ) -> int:
-            self.names = (name,)
-            return len(name)  # the generator would reuse a returned name as raw input
+    @command(shard_by="name")
+    def greet(self, name: Annotated[str, StringConstraints(max_length=3, to_upper=True)]) -> str:
+        self.names = (name,)
+        return name
 
 
 @pytest.mark.medium
-def test_a_generated_argument_is_converted_once() -> None:
-    seen = set()
-
-    def note(shards):
-        seen.update(name.count("~") for guests in shards for name in guests.names)
-
-    simulate(Guests, invariant=note, **BRIEF)
-    assert seen == {1}
-
-
-@pytest.mark.medium
-def test_the_async_client_checks_a_bare_argument_and_sends_it_as_given() -> None:
+def test_the_async_client_converts_and_checks_a_bare_argument() -> None:
     async def workload(client, random):
-        assert await client.call(Guests.greet, "ann") == 3
+        assert await client.call(Guests.greet, "ann") == "ANN"
         with pytest.raises(InvalidArgument):
             await client.call(Guests.greet, "annabel")
 

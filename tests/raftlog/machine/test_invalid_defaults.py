@@ -20,7 +20,7 @@ from raftlog import (
     query,
 )
 from raftlog.core.entry import Command
-from raftlog.core.versions import FILLS_DEFAULTS
+from raftlog.core.versions import FILLS_DEFAULTS, LEVEL
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.method import Method
 from raftlog.machine.state_machine import MACHINE
@@ -123,7 +123,7 @@ def test_logs_of_earlier_releases_replay_unchanged() -> None:
     Notes().apply_run([Command(0, 0, 0, MACHINE, 1, body)] * 2, earlier, results, 2)
     assert results == [NO_MATCHING_METHOD] * 2
     with pytest.raises(TypeError, match="Expected `int`"):
-        encode_timer_call(Notes.note, ["a"])
+        encode_timer_call(Notes.note, ["a"], LEVEL)
 
 
 def test_the_leader_marks_such_a_call_as_unfit_only_below_the_feature_level() -> None:

@@ -5,7 +5,7 @@ import json
 import math
 from dataclasses import dataclass
 from decimal import Decimal
-from typing import Literal
+from typing import Any, Literal, TypedDict
 
 import jsonschema
 import msgspec
@@ -156,11 +156,8 @@ def test_bad_input_names_its_place_and_cause(annotation, text, message):
     assert str(raised.value).encode()
 
 
-def test_the_order_of_keys_does_not_change_the_value():
-    form = form_of(dict[str, dict[int, int]])
-    first, second = b'{"a": {"10": 1, "9": 2}, "b": {}}', b'{"b": {}, "a": {"9": 2, "10": 1}}'
-    assert (
-        repr(form.read(parse_json(first)))
-        == repr(form.read(parse_json(second)))
-        == "{'a': {9: 2, 10: 1}, 'b': {}}"
-    )
+def test_an_object_keeps_the_order_of_its_keys():
+    text = b'{"b":{},"a":{"10":1,"9":2}}'
+    for annotation in (dict[str, dict[int, int]], Any, TypedDict("Both", {"a": Any, "b": Any})):
+        form = form_of(annotation)
+        assert msgspec.json.encode(form.write(form.read(parse_json(text)))) == text

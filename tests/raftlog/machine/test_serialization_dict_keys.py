@@ -61,13 +61,13 @@ def seat_ann(level: int, *seats: int) -> tuple[Applier, list[Result]]:
     ]
 
 
-def test_dicts_with_numbers_as_keys_are_sorted_by_number() -> None:
+def test_dicts_with_numbers_as_keys_are_sorted_by_number_at_level_2() -> None:
     applier, answers = seat_ann(2, 300, 7, -5, 7)
     assert list(decode_result(Row.sit, answers[2]).items()) == [(-5, "ann"), (7, "ann"), (300, "ann")]
     with pytest.raises(Taken) as taken:
         decode_result(Row.sit, answers[3])
     assert list(taken.value.seats) == [-5, 7, 300]
-    assert result_json(Row.read, applier.query(encode_call(Row.read))) == '{"-5":"ann","7":"ann","300":"ann"}'
+    assert result_json(Row.read, applier.query(encode_call(Row.read))) == '{"300":"ann","7":"ann","-5":"ann"}'
 
 
 def test_numbers_as_keys_are_a_fault_at_the_first_feature_level() -> None:
@@ -107,13 +107,17 @@ KEYS: list[tuple[Any, Mapping[Any, int]]] = [
 
 
 @pytest.mark.parametrize("kind, value", KEYS)
-def test_keys_of_any_kind_are_answered_whatever_their_order(kind: Any, value: Mapping[Any, int]) -> None:
+def test_keys_of_any_kind_keep_their_order_and_were_sorted_at_level_11(
+    kind: Any, value: Mapping[Any, int]
+) -> None:
     def give(self: Any, turned: bool) -> Any:
         return dict(reversed(value.items())) if turned else value
 
     give.__annotations__ = {"turned": bool, "return": dict[kind, int]}
     machine = type("Giver", (Machine,), {"give": command(give)})
-    one, other = (machine().apply(encode_call(machine.give, turned), Context()) for turned in (False, True))
+    bodies = [encode_call(machine.give, turned) for turned in (False, True)]
+    assert list(decode_result(machine.give, machine().apply(bodies[0], Context()))) == list(value)
+    one, other = (machine().apply(body, Context(level=11)) for body in bodies)
     assert one == other
     assert decode_result(machine.give, one) == value
 

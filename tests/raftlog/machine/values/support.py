@@ -25,6 +25,7 @@ Size = enum.Enum("Size", "SMALL LARGE")
 Season = enum.Enum("Season", {"ÉTÉ": "été", "冬": "冬"})
 Feature = enum.Flag("Feature", "SCREEN WHITEBOARD")
 MOMENT = dt.datetime(2030, 1, 31, 12, tzinfo=dt.UTC)
+KATHMANDU = dt.timezone(dt.timedelta(hours=5, minutes=45))
 LEAVES = [
     (int, [0, -1, 2**62]),
     (pydantic.PositiveInt, [1, 7]),
@@ -40,7 +41,7 @@ LEAVES = [
     (Literal["sí", "いいえ"], ["sí", "いいえ"]),
     (Season, list(Season)),
     (dt.date, [MOMENT.date()]),
-    (dt.datetime, [MOMENT, MOMENT.replace(tzinfo=None)]),
+    (dt.datetime, [MOMENT, MOMENT.replace(tzinfo=None), MOMENT.replace(year=2031, tzinfo=KATHMANDU)]),
     (dt.timedelta, [dt.timedelta(seconds=90)]),
     (Path, [Path("a/b"), Path("/")]),
     (ZoneInfo, [ZoneInfo("Europe/Paris")]),
@@ -85,7 +86,7 @@ class Types:
                 return cls[item], lambda random: cls(make(random) for _ in range(random.randrange(3)))
             case "dict":
                 (key, make_key), (item, make) = (
-                    (str, lambda _: "k") if in_model else inner(is_key=True),
+                    (str, lambda random: random.choice("kza")) if in_model else inner(is_key=True),
                     inner(),
                 )
                 return dict[key, item], lambda random: {make_key(random): make(random) for _ in range(2)}
@@ -156,9 +157,9 @@ def exact(value):
     if names := field_names(type(value)):
         parts = [exact(getattr(value, name)) for name in names]
     elif isinstance(value, dict):
-        parts = [(exact(key), exact(value[key])) for key in in_order(value)]
+        parts = [(exact(key), exact(value[key])) for key in value]
     elif isinstance(value, list | tuple | set | frozenset):
         parts = [*map(exact, in_order(value) if isinstance(value, set | frozenset) else value)]
     else:
-        parts = value
+        parts = (value, value.utcoffset()) if isinstance(value, dt.datetime) else value
     return PLAIN.get(type(value), type(value)).__name__, parts

@@ -118,12 +118,6 @@ class Unusual(BaseModel, extra="allow", use_enum_values=True, validate_assignmen
             '{"lines": [{"count": 0}]}',
             "value.lines[0].count",
         ),
-        (
-            Order,
-            Order.model_construct(lines=[Line(count=1)] * 3),
-            '{"lines": [{"count": 1}, {"count": 1}, {"count": 1}]}',
-            "value",
-        ),
         (Holder, Holder(Line.model_construct(count=0)), '{"line": {"count": 0}}', "value.line.count"),
         (Deposit, {"cents": 0}, '{"amount": 0}', "value."),
         (Pet, Dog.model_construct(age=0), '{"kind": "dog", "age": 0}', "value."),

@@ -1,11 +1,10 @@
-"""A check runs wherever it stands. A converter outside pydantic's classes gets one warning, and runs at most once."""
+"""Outside pydantic's classes, a validator runs as a check. Every entrance rejects a call that it would change."""
 
 # ruff: noqa: RET504 - how a validator is written is the subject
 
+import copy
 import dataclasses
-import datetime as dt
 import heapq
-import warnings
 from collections import Counter
 from functools import partial, wraps
 from itertools import count
@@ -17,29 +16,34 @@ import msgspec
 import pytest
 from pydantic import (
     AfterValidator,
+    Base64Str,
     BaseModel,
     BeforeValidator,
     Field,
+    HttpUrl,
+    Json,
     PlainValidator,
     PositiveInt,
+    SecretStr,
     StringConstraints,
     WrapValidator,
     field_validator,
     model_validator,
 )
 
-from raftlog import ConverterWarning, InvalidArgument, encode_call
+from raftlog import InvalidArgument, Machine, MachineRefused, check_machine, command, encode_call
 from raftlog.checks.generate.calls import CallGenerator
-from raftlog.machine.json_calls import read_arguments
+from raftlog.machine.json_form import BadJson
 from tests.raftlog.machine.values.conversions import (
-    CONVERSIONS,
     PLAIN,
+    Cents,
     Small,
     content,
     from_json,
     from_python,
     holder,
     stored,
+    to_cents,
 )
 from tests.raftlog.machine.values.support import machine_for
 
@@ -131,20 +135,12 @@ def around(items, handler):
     return items
 
 
-def define(annotation):
-    """Return a state machine for a type, and the subjects of the warnings for its command."""
-    with warnings.catch_warnings(record=True, action="always") as caught:
-        kind = machine_for(annotation)
-    assert all(each.category is ConverterWarning and each.filename.endswith("support.py") for each in caught)
-    subjects = [str(each.message).partition(" may convert")[0] for each in caught]
-    return kind, [subject for subject in subjects if "Box.reject" not in subject]
-
-
 def assert_enforced(annotation, valid, *invalid):
-    kind, subjects = define(annotation)
-    assert subjects == []
+    kind = machine_for(annotation)
     assert stored(kind, encode_call(kind.add, valid)) == valid
     for value in invalid:
+        with pytest.raises(InvalidArgument):
+            kind().add(value)
         with pytest.raises(InvalidArgument):
             encode_call(kind.add, value)
         assert kind().check(kind.add.call.encode(value)).startswith("invalid argument value")
@@ -160,9 +156,9 @@ def in_model(cls):
 @pytest.mark.parametrize("check", CHECKS, ids=count())
 def test_a_check_runs_with_its_limits_however_it_is_written(check):
     annotation = Annotated[list[int], Field(max_length=2), AfterValidator(check)]
-    plain, model = holder("dataclass", annotation), holder("model", annotation)
-    for cls, build in (plain, plain), (model, model.model_construct):
-        assert_enforced(cls, build(x=[1, 2]), build(x=[7, 7]), build(x=[1, 2, 3]))
+    cls = holder("dataclass", annotation)
+    assert_enforced(cls, cls([1, 2]), cls([7, 7]), cls([1, 2, 3]))
+    assert_enforced(annotation, [1, 2], [7, 7], [1, 2, 3])
 
 
 @pytest.mark.parametrize("kind", PLAIN)
@@ -309,91 +305,6 @@ def doubled(items):
     return items
 
 
-def only_text(value):
-    assert isinstance(value, str)
-    return value
-
-
-@pytest.mark.parametrize(
-    "annotation,raw,converted",
-    [
-        *CONVERSIONS,
-        *(
-            (Annotated[list[int], Field(max_length=1), AfterValidator(function)], [1], function([1]))
-            for function in (
-                extended,
-                replaced,
-                doubled,
-                decorated(extended),
-                lambda items: distinct([*items, 0]),
-            )
-        ),
-        (Annotated[list[int], AfterValidator(decorated(distinct))], [1], [1]),
-        (Annotated[str, AfterValidator(str.lower)], "A", "a"),
-        (Annotated[str, StringConstraints(strip_whitespace=True)], " a", "a"),
-        (Annotated[str | None, AfterValidator(lambda text: None if text == "" else text)], "", None),
-        (Annotated[int, BeforeValidator(len), BeforeValidator(only_text)], "abc", 3),
-    ],
-    ids=count(),
-)
-def test_a_converter_gets_one_warning_and_the_remedy_ends_it(annotation, raw, converted):
-    assert define(list[annotation])[1] == ["parameter 'value' of Box.add"]
-    kind, subjects = define(cls := holder("dataclass", annotation))
-    assert subjects == ["field 'x' of Holder"]
-    assert stored(kind, encode_call(kind.add, cls(converted))).x == converted
-    for remedy in "pydantic", "model":
-        kind, subjects = define(cls := holder(remedy, annotation))
-        assert subjects == []
-        [from_http] = read_arguments(kind.add, msgspec.json.encode({"value": {"x": raw}}))
-        for body in (
-            encode_call(kind.add, cls(x=raw)),
-            kind.add.call.encode(cls(x=raw)),
-            kind.add.call.encode(from_http),
-        ):
-            assert stored(kind, body).x == converted
-
-
-@pytest.mark.parametrize("kind", PLAIN)
-def test_the_warning_names_a_nested_field_and_its_remedy(kind):
-    cls = holder(kind, Small)
-    remedy = "@pydantic.dataclasses.dataclass" if kind == "dataclass" else "Make Holder a pydantic.BaseModel"
-    with pytest.warns(ConverterWarning, match=f"field 'x' of Holder .*{remedy}") as caught:
-        machine_for(tuple[cls, holder("struct", cls | None, "Outer")])
-    assert len(caught) == 1
-    if kind != "typed dict":
-        assert define(in_model(cls))[1] == ([] if kind == "named" else ["field 'x' of Holder"])
-
-
-def test_the_methods_that_do_not_run_are_named():
-    @dataclasses.dataclass
-    class User:
-        name: str
-        age: int
-        role: str
-
-        @field_validator("name")
-        @classmethod
-        def lower(cls, name):
-            return name.lower()
-
-        @field_validator("role")
-        @classmethod
-        def allowed(cls, role, info):
-            assert role in info.context
-            return role
-
-        @model_validator(mode="before")
-        @classmethod
-        def confirmed(cls, data):
-            assert "confirm" in data
-            return data
-
-    kind, subjects = define(User)
-    assert subjects == ["field 'name' of User", "field 'role' of User", "validator 'confirmed' of User"]
-    assert define(in_model(User))[1] == subjects
-    assert stored(kind, encode_call(kind.add, User("Ann", 1, ""))).name == "Ann"
-
-
 def has_start(end, info):
     assert info.data["start"]
     return end
@@ -404,19 +315,106 @@ def as_heap(items):
     return items
 
 
+def assert_rejected(annotation, value, path):
+    kind = machine_for(annotation)
+    for call in kind().add, partial(encode_call, kind.add):
+        with pytest.raises(
+            MachineRefused, match=rf"Box.add: {path}: a validator converts .* pydantic.BaseModel"
+        ):
+            call(value)
+    assert "a validator converts" in kind().check(kind.add.call.encode(value))
+
+
 @pytest.mark.parametrize(
-    "annotation,value",
+    "annotation,raw",
     [
-        (Annotated[list[int], AfterValidator(as_heap)], [2, 1]),
-        (Annotated[dt.date, BeforeValidator(only_text)], dt.date(2030, 1, 31)),
-        (Annotated[int, BeforeValidator(only_text)], 1),
+        (Cents, 12),
+        (Small, 12),
+        (Annotated[int, PlainValidator(to_cents)], 12),
+        (Annotated[int, WrapValidator(lambda value, inner: inner(value) * 100)], 12),
+        *(
+            (Annotated[list[int], AfterValidator(function)], [2, 1])
+            for function in (extended, replaced, doubled, decorated(extended), as_heap)
+        ),
+        (Annotated[str, AfterValidator(str.lower)], "A"),
+        (Annotated[str | None, AfterValidator(lambda text: text or None)], ""),
         (Annotated[int, BeforeValidator(partial(checked_by, lambda text: text.isdigit()))], 1),
         (Annotated[int, AfterValidator(has_start)], 1),
+        (Json[str], '"a"'),
+        (Base64Str, "WVE9PQ=="),
     ],
     ids=count(),
 )
-def test_a_presumed_check_that_converts_or_needs_raw_input_warns_at_the_call(annotation, value):
+def test_every_entrance_rejects_a_conversion(annotation, raw):
+    kind = machine_for(annotation)
+    with pytest.raises(MachineRefused, match="value: a validator converts"):
+        encode_call(kind.add, copy.copy(raw))
+    with pytest.raises(BadJson, match="value: a validator converts"):
+        from_json(annotation, raw)
+    assert "a validator converts" in kind().check(kind.add.call.encode(raw))
+    for name in PLAIN:
+        cls = holder(name, annotation)
+        with pytest.raises(MachineRefused, match=r"value\.x: a validator converts"):
+            machine_for(cls)().add(cls(x=copy.copy(raw)))
+        with pytest.raises(BadJson, match=r"value\.x: a validator converts"):
+            from_json(cls, {"x": raw})
+
+
+@pytest.mark.parametrize("kind", ["dataclass", "struct", "attrs"])
+def test_a_model_does_not_build_the_plain_objects_in_it(kind):
+    outer = in_model(cls := holder(kind, Small))
+    assert_rejected(outer, outer(x={"k": [cls(x=1)]}), r"value\.x.*")
+
+
+@pytest.mark.parametrize("mode", ["field", "before", "after"])
+def test_a_method_of_a_plain_class_must_not_convert(mode):
+    @dataclasses.dataclass
+    class User:
+        name: str
+
+        @field_validator("name")
+        @classmethod
+        def lower(cls, name):
+            return name.lower() if mode == "field" else name
+
+        @model_validator(mode="before")
+        @classmethod
+        def lower_before(cls, data):
+            return {"name": data["name"].lower()} if mode == "before" else data
+
+        @model_validator(mode="after")
+        def lower_after(self):
+            self.name = self.name.lower() if mode == "after" else self.name
+            return self
+
+    assert_enforced(User, User("ann"))
+    assert_rejected(User, User("Ann"), "value.*")
+    outer = in_model(User)
+    assert_rejected(outer, outer.model_construct(x={"k": [User("Ann")]}), "value.*")
+
+
+def test_check_machine_finds_a_conversion():
+    class Till(Machine):
+        @command
+        def pay(self, amount: Annotated[int, AfterValidator(lambda euros: euros * 100)]) -> None: ...
+
+    with pytest.raises(MachineRefused, match=r"Till\.pay: amount: a validator converts"):
+        check_machine(Till)
+
+
+@pytest.mark.parametrize(
+    "annotation,raw,converted",
+    [
+        (Annotated[str, StringConstraints(strip_whitespace=True, to_lower=True)], " Ann", "ann"),
+        (HttpUrl, "HTTPS://example.org", HttpUrl("https://example.org")),
+        (SecretStr, "a", SecretStr("a")),
+        (PositiveInt, "5", 5),
+    ],
+    ids=count(),
+)
+def test_the_types_of_pydantic_convert_alike_in_every_entrance(annotation, raw, converted):
     cls = holder("dataclass", annotation)
-    with pytest.warns(ConverterWarning, match="field 'x' of Holder") as caught:
-        assert from_python(cls, cls(value)).x == value
-    assert len(caught) == 1
+    for value in raw, converted:
+        assert from_python(annotation, value) == machine_for(annotation)().add(value) == converted
+        assert from_python(cls, cls(value)).x == converted
+    assert from_json(annotation, raw) == from_json(cls, {"x": raw}).x == converted

@@ -1,4 +1,4 @@
-"""A value is converted once, whatever holds it and wherever it enters. Only the rules for output apply afterwards."""
+"""pydantic's classes convert a value once, wherever it enters. Only the limits on the output apply afterwards."""
 
 import dataclasses
 from decimal import Decimal
@@ -15,11 +15,10 @@ from pydantic import (
     BaseModel,
     BeforeValidator,
     Field,
-    Json,
+    PlainValidator,
     PositiveInt,
     StringConstraints,
     TypeAdapter,
-    WrapValidator,
 )
 
 from raftlog import InvalidArgument, Kind, Result, decode_result, encode_call
@@ -32,8 +31,6 @@ from raftlog.server.console.machine_page import _arguments, forms_of
 from raftlog.server.console.page import ConsolePage
 from tests.raftlog.machine.values.conversions import (
     CONVERSIONS,
-    PLAIN,
-    Cents,
     Small,
     content,
     from_json,
@@ -44,8 +41,6 @@ from tests.raftlog.machine.values.conversions import (
 )
 from tests.raftlog.machine.values.support import machine_for
 
-pytestmark = pytest.mark.filterwarnings("ignore::raftlog.ConverterWarning")
-
 
 def not_multiple(factor, number):
     if number % factor == 0:
@@ -53,27 +48,18 @@ def not_multiple(factor, number):
     return number
 
 
-@pytest.mark.parametrize("kind", [*PLAIN, "model", "pydantic"])
+@pytest.mark.parametrize("kind", ["model", "pydantic"])
 @pytest.mark.parametrize("annotation,raw,converted", CONVERSIONS, ids=count())
-def test_a_field_is_converted_from_json_but_not_in_a_built_object(kind, annotation, raw, converted):
+def test_a_field_is_converted_when_its_class_is_built(kind, annotation, raw, converted):
     cls = holder(kind, annotation)
-    built = cls(x=converted if kind in PLAIN else raw)
-    if kind == "typed dict":  # a dict is raw input, unless a built object holds it
-        outer = holder("dataclass", cls, "Outer")
-        assert from_python(outer, outer(built)).x == built
-        built = cls(x=raw)
-    assert content(from_python(dict[str, list[cls | None]], {"k": [built]})["k"][0]) == converted
-    assert content(from_json(cls, {"x": raw})) == converted
-
-
-@pytest.mark.parametrize("annotation,raw,converted", CONVERSIONS, ids=count())
-def test_a_bare_argument_is_raw_input(annotation, raw, converted):
-    assert from_python(list[annotation], [raw]) == [from_json(annotation, raw)] == [converted]
+    assert from_python(dict[str, list[cls | None]], {"k": [cls(x=raw)]})["k"][0].x == converted
+    assert from_python(cls, {"x": raw}).x == from_json(cls, {"x": raw}).x == converted
+    assert machine_for(cls)().add(cls(x=raw)).x == converted
 
 
 @pytest.mark.parametrize("read", [read_arguments, decode_arguments])
-@pytest.mark.parametrize("outer", ["dataclass", "pydantic", "model"])
-@pytest.mark.parametrize("inner", ["dataclass", "pydantic", "typed dict"])
+@pytest.mark.parametrize("outer", ["pydantic", "model"])
+@pytest.mark.parametrize("inner", ["pydantic", "typed dict"])
 def test_nested_json_is_converted_once(read, outer, inner):
     cls = holder(outer, list[holder(inner, Small, "Inner")])
     assert content(from_json(cls, {"x": [{"x": 12}]}, read).x[0]) == 1200
@@ -81,25 +67,10 @@ def test_nested_json_is_converted_once(read, outer, inner):
         from_json(cls, {"x": [{"x": 21}]}, read)
 
 
-def test_a_value_that_only_one_side_of_a_converter_can_have_is_recognized():
-    cls = holder("dataclass", Cents)
-    assert from_python(cls, cls("12.50")) == cls(1250)
-    assert from_python(cls, {"x": 12}) == cls(1200)
-    assert from_python(Json[list[int]], [1]) == [1]
-    assert from_python(Annotated[list[str], BeforeValidator(lambda text: text.split())], ["a"]) == ["a"]
-    with pytest.raises(InvalidArgument):
-        from_python(Json[list[PositiveInt]], [0])
-
-
 @pytest.mark.parametrize(
     "annotation,invalid",
     [
         (PositiveInt, 0),
-        (Small, -5),
-        (Annotated[float, Field(gt=0), AfterValidator(partial(round, ndigits=2))], 0.0),
-        (Annotated[int | None, Field(ge=1), WrapValidator(lambda value, inner: inner(value))], -1),
-        (Annotated[PositiveInt, BeforeValidator(to_cents)], 0),
-        (Annotated[int, AfterValidator(to_cents), Field(gt=0)], 0),
         (Annotated[PositiveInt, AfterValidator(partial(not_multiple, 2))], -1),
         (Annotated[PositiveInt, AfterValidator(partial(not_multiple, 2))], 2),
         (Annotated[str, StringConstraints(to_lower=True, pattern="^[A-Z]+$")], "a b"),
@@ -133,11 +104,40 @@ def test_a_valid_value_is_accepted(annotation, value):
     assert from_python(cls, cls(value)).x == value
 
 
-def test_a_changed_model_keeps_the_sign_of_a_converted_field():
-    cls = holder("model", Small)
+@pytest.mark.parametrize(
+    "annotation",
+    [
+        PositiveInt,
+        Annotated[PositiveInt, BeforeValidator(to_cents)],
+        Annotated[int, AfterValidator(to_cents), Field(gt=0)],
+    ],
+    ids=count(),
+)
+def test_a_changed_model_keeps_the_limits_that_no_validator_follows(annotation):
+    class Price(BaseModel):
+        x: annotation
+        _seen: int = 0
+
     with pytest.raises(InvalidArgument, match="greater than 0") as raised:
-        from_python(cls, cls(x=1).model_copy(update={"x": -1}))
+        from_python(Price, Price(x=1).model_copy(update={"x": -1}))
     assert raised.value.path == "value.x"
+
+
+@pytest.mark.parametrize("rule", [AfterValidator, BeforeValidator, PlainValidator])
+def test_no_entrance_runs_a_validator_of_a_built_object_again(rule):
+    runs = []
+
+    def note(value):
+        runs.append(value)
+        return value
+
+    class Order(BaseModel):
+        x: Annotated[int, rule(note)]
+        noted = pydantic.model_validator(mode="after")(note)
+
+    order = Order(x=1)
+    assert from_python(Order, order) == machine_for(Order)().add(order) == order
+    assert len(runs) == 2
 
 
 class ByField:
@@ -163,23 +163,20 @@ class ByHook:
         self.password = self.password.ljust(9, "#")
 
 
-@pytest.mark.parametrize(
-    "decorate,base",
-    [
-        *((pydantic.dataclasses.dataclass, base) for base in (ByField, ByModel, ByHook)),
-        *((dataclasses.dataclass, base) for base in (ByField, ByModel)),
-    ],
-    ids=count(),
-)
-def test_a_converting_method_lifts_only_the_limits_of_its_field(decorate, base):
-    hints = {"password": Annotated[str, Field(max_length=4)], "age": PositiveInt}
+@pytest.mark.parametrize("base", [ByField, ByModel, ByHook])
+def test_a_converting_method_lifts_the_limits_that_it_may_have_broken(base):
+    decorate = pydantic.dataclasses.dataclass
+    hints = {
+        "password": Annotated[str, Field(max_length=4)],
+        "age": pydantic.create_model("Age", x=PositiveInt),
+    }
     methods = {name: member for name, member in vars(base).items() if name not in ("__dict__", "__weakref__")}
     cls = decorate(type("SignUp", (), methods | {"__annotations__": hints}))
-    value = TypeAdapter(cls).validate_python({"password": "abc", "age": 1})
+    value = TypeAdapter(cls).validate_python({"password": "abc", "age": {"x": 1}})
     assert from_python(cls, value).password == "abc".ljust(9, "#")
     with pytest.raises(BadJson, match="at most 4"):
-        from_json(cls, {"password": "abcde", "age": 1})
-    value.age = 0
+        from_json(cls, {"password": "abcde", "age": {"x": 1}})
+    value.age.x = 0
     with pytest.raises(InvalidArgument, match="age"):
         from_python(cls, value)
 
@@ -207,9 +204,9 @@ def test_a_hook_does_not_convert_a_result_again(base):
     assert decode_result(add, Result(Kind.OK, add.call.encode_result(Receipt(12, [])))) == Receipt(12, [])
 
 
-@pytest.mark.parametrize("kind", ["bare", "dataclass", "pydantic"])
+@pytest.mark.parametrize("kind", ["model", "pydantic"])
 def test_a_generated_call_is_converted_once_and_its_source_repeats_it(kind):
-    cls = Small if kind == "bare" else holder(kind, Small)
+    cls = holder(kind, Small)
     box = machine_for(cls)
     body = CallGenerator(box, Random(1)).generate()
     value = stored(box, body)
@@ -218,7 +215,7 @@ def test_a_generated_call_is_converted_once_and_its_source_repeats_it(kind):
     assert eval(call_source(box, body), {"encode_call": encode_call, "Box": box, "Holder": cls}) == body  # noqa: S307
 
 
-@pytest.mark.parametrize("kind", ["dataclass", "pydantic", "model"])
+@pytest.mark.parametrize("kind", ["pydantic", "model"])
 def test_a_button_of_the_console_does_not_convert_its_object_again(kind):
     box = machine_for(cls := holder(kind, Small))
     value = TypeAdapter(cls).validate_python({"x": 12})
