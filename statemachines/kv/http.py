@@ -147,6 +147,8 @@ async def get_key(node: FrontEndNode, request: web.Request) -> web.Response:
 async def put_key(node: FrontEndNode, request: web.Request) -> web.Response:
     """Write the body as a key's value. Without `ttl` or `lease`, the key is permanent.
 
+    A write with `If-Match` or `If-None-Match` instead keeps the TTL, lease or session that the key has.
+
     The body is stored byte for byte, and must have no Content-Encoding. With openapi-fetch, add
     `bodySerializer: (body) => body`, or that library stores your text in JSON quotes.
     """

@@ -128,8 +128,10 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     A value may be given as text, which is stored as UTF-8. A TTL is a `timedelta` or a text such as "60s". Results
     count milliseconds: to reuse the `ttl` of an entry, write `timedelta(milliseconds=entry.ttl)`.
 
-    A key with a TTL is removed by a timer, as if by `delete`, and stays visible until that timer runs. Writing the
-    key without a TTL cancels the expiry. Time without a leader does not count towards a TTL. The same holds for leases.
+    A key with a TTL is removed by a timer, as if by `delete`, and stays visible until that timer runs. Time
+    without a leader does not count towards a TTL. The same holds for leases. An update that depends on the key's
+    present state keeps its TTL, lease or session: `compare_and_set`, `set_if_version`, `increment`, and a `Put` of a
+    key that the transaction's conditions test. `put` and any other `Put` replace the key together with its expiry.
 
     Transactions and the other commands for many keys do not call `put` or `delete`. If a subclass overrides a method
     that writes or deletes, they raise `Unsupported` instead of bypassing it, unless the subclass sets `allow_bypass`.
@@ -302,7 +304,8 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     def compare_and_set(self, context: Context, key: str, expected: bytes | None, value: bytes | None) -> int:
         """Write `value` if the key's current value is `expected`, and return the new version.
 
-        None means absent: as `expected` it requires a missing key, and as `value` it removes the key.
+        None means absent: as `expected` it requires a missing key, and as `value` it removes the key. The key
+        keeps its TTL, lease or session.
         """
         _check_key(key)
         current = self._items.get(key)
@@ -315,7 +318,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     def set_if_version(self, context: Context, key: str, version: int, value: bytes | None) -> int:
         """Write `value` if the key is at `version`, and return the new version.
 
-        Version 0 requires a missing key. A `value` of None removes the key.
+        Version 0 requires a missing key. A `value` of None removes the key. The key keeps its TTL, lease or session.
         """
         _check_key(key)
         self._require_version(key, version)
@@ -333,6 +336,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
         The operations run in order, and each sees the writes before it. Each write gets a version of its own.
         Unlike in etcd, a missing key satisfies `!=` with any bytes, and a transaction may write a key twice.
+        A `Put` without an expiry keeps the TTL, lease or session of a key that the conditions test.
 
         Example:
             result = await client.call(
@@ -347,7 +351,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             if not holds(condition, self._items.get(condition.key)):
                 succeeded = False
                 break
-        results = self.__run(context, then if succeeded else otherwise)
+        results = self.__run(context, then if succeeded else otherwise, conditions)
         return TxnResult(succeeded, tuple(results), self._version)
 
     @converting(arguments.put_many)
@@ -949,14 +953,19 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     # Transactions
 
-    def __run(self, context: Context, operations: Sequence[Operation]) -> list[OperationResult]:
-        """Run operations, all or nothing."""
+    def __run(
+        self, context: Context, operations: Sequence[Operation], conditions: Conditions = ()
+    ) -> list[OperationResult]:
+        """Run operations, all or nothing. The keys of `conditions` keep their expiry, unless a `Put` has its own."""
         event_bytes = self.__validate(context, operations)
+        tested = {each.key for each in conditions} if context.level >= _CONDITIONAL_EXPIRY_LEVEL else ()
         results: list[OperationResult] = []
         for operation in operations:
             if isinstance(operation, Put):
                 key = operation.key
-                write = self.__replace if self._expiring or self.__lease_of else self._write
+                write = self._write
+                if (self._expiring or self.__lease_of) and (key not in tested or _has_expiry(operation)):
+                    write = self.__replace
                 old = self._items.get(key)
                 try:
                     results.append(Written(write(context, key, operation.value)))
@@ -1331,7 +1340,9 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     def _set(self, context: Context, key: str, value: bytes | None) -> int:
         if value is not None:
             self.__require_room_for(context, key, value)
-            return self.__replace(context, key, value)
+            if context.level < _CONDITIONAL_EXPIRY_LEVEL:
+                return self.__replace(context, key, value)
+            return self._write(context, key, value)
         if key in self._items:
             self._remove(context, key)
         return self._version
@@ -1382,6 +1393,8 @@ _KEPT_EXPIRY_LEVEL = 10
 """The first feature level at which a value keeps its expiry if a subclass's `_write` raises."""
 _HELD_TIMERS_LEVEL = 12
 """The first feature level at which a restore holds only the timers of its backup."""
+_CONDITIONAL_EXPIRY_LEVEL = 12
+"""The first feature level at which a conditional write keeps the key's TTL, lease or session."""
 _DEFAULT_QUOTA = Quota(DEFAULT_QUOTA, is_default=True)
 _TIMER_OVERHEAD = 800
 """The bytes that a TTL or a lease counts towards the quota."""
@@ -1393,6 +1406,10 @@ _BUSY_ENTRY_BYTES = 1 << 20
 """The size of an entry's events from which its commands delete keys in bulk, so that other clients do not wait."""
 _SHORT_KEY = MAX_KEY // 4
 """The key length in characters up to which no size check is needed, as UTF-8 uses at most 4 bytes each."""
+
+
+def _has_expiry(put: Put) -> bool:
+    return put.ttl is not None or put.lease is not None or put.session
 
 
 def _undoing(differences: Sequence[Difference]) -> list[Put | Delete]:

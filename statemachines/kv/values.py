@@ -249,7 +249,10 @@ class IfVersion(_Tagged, frozen=True, tag="version"):
 
 
 class Put(_Tagged, frozen=True, tag="put"):
-    """An operation that writes a value. The key is permanent, unless one of the last three fields is set."""
+    """An operation that writes a value.
+
+    Unless one of the last three fields is set, the key is permanent, or keeps its expiry if a condition tests the key.
+    """
 
     key: str
     value: bytes

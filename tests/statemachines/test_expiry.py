@@ -8,7 +8,7 @@ import pytest
 from raftlog import Context, Kind, check_machine, encode_call
 from raftlog.core.versions import HAS_TIMERS, Versions
 from raftlog.machine.applying.applier import Applier
-from statemachines.kv import Changed, KeyValue, Mismatch
+from statemachines.kv import Changed, IfValue, KeyValue, Mismatch, Put
 from statemachines.lock import Locks
 from statemachines.queue import Queue
 from tests.support.cluster import SimulatedCluster, client_of, cluster_test, leader_of, machine_of, node_of
@@ -75,7 +75,7 @@ async def test_claims_and_delays_end_on_time(world: SimulatedCluster) -> None:
 
 
 @cluster_test(machine=KeyValue)
-async def test_watchers_see_a_key_expire_unless_it_was_written_again(world: SimulatedCluster) -> None:
+async def test_watchers_see_a_key_expire_unless_it_was_replaced(world: SimulatedCluster) -> None:
     async with client_of(world, "client") as client:
         keys = ("put", "swapped", "deleted", "kept", "prolonged", "expires")
         await client.call_many(KeyValue.put_with_ttl, [(key, b"", "500ms") for key in keys])
@@ -86,14 +86,25 @@ async def test_watchers_see_a_key_expire_unless_it_was_written_again(world: Simu
         await client.call(KeyValue.set_ttl, "kept", None)
         await client.call(KeyValue.set_ttl, "prolonged", "1s")
         await client.call(KeyValue.remove_expired_key, "expires")
-        assert pending_timers(world) == 2
+        assert pending_timers(world) == 3
         async with client.subscribe(Changed) as changes:
             seen = aiter(changes)
-            assert [await anext(seen) for _ in range(12)][10:] == [
-                Changed("expires", None, 11),
-                Changed("prolonged", None, 12),
+            assert [await anext(seen) for _ in range(13)][10:] == [
+                Changed("swapped", None, 11),
+                Changed("expires", None, 12),
+                Changed("prolonged", None, 13),
             ]
-        assert await client.call(KeyValue.count) == 4
+        assert await client.call(KeyValue.count) == 3
+
+
+@pytest.mark.parametrize("level, ttl", [(11, None), (12, 60_000)])
+def test_a_conditional_write_keeps_the_ttl_except_in_old_entries(level: int, ttl: int | None) -> None:
+    store, context = KeyValue(), Context(level=level)
+    store.put_many(context, [Put(key, b"old", "1min") for key in "abc"])
+    store.compare_and_set(context, "a", b"old", b"new")
+    store.set_if_version(context, "b", 2, b"new")
+    store.txn(context, [IfValue("c", "==", b"old")], [Put("c", b"new")])
+    assert [(entry.value, entry.ttl) for entry in store.list_keys().entries] == [(b"new", ttl)] * 3
 
 
 def test_a_key_is_put_with_a_ttl_only_at_the_expected_version() -> None:

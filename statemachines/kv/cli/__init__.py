@@ -219,7 +219,10 @@ def cas(
     ttl: float | None,
     file: BinaryIO | None = None,
 ) -> None:
-    """Atomically change KEY if it has the expected value or version. Exit code 1: it does not."""
+    """Atomically change KEY if it has the expected value or version. Exit code 1: it does not.
+
+    Without --ttl, KEY keeps its TTL, lease or session.
+    """
     if (if_value is not None) + (if_version is not None) + if_absent != 1:
         raise click.UsageError("say what is expected with one of --if-value, --if-version and --if-absent")
     if (value is not None) + (file is not None) + remove != 1:

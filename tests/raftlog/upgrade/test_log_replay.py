@@ -21,6 +21,7 @@ from raftlog.upgrade.source_store import SourceStore, find_stored_code
 
 SOURCE = """
 import os
+from datetime import timedelta
 from raftlog import Context, Machine, command
 
 class Points(Machine):

@@ -93,8 +93,12 @@ def random_operation(random: Random, leases: list[int]) -> kv.Operation:
     return random.choices(options, (6, 1, 1, 2, 1, 2))[0]  # type: ignore[return-value]
 
 
-def run_on_model(model: Model, operation: kv.Operation) -> object:
+def run_on_model(model: Model, operation: kv.Operation, tested: str | None = None) -> object:
+    """Run an operation of a transaction whose condition tests the key `tested`."""
     match operation:
+        case Put(key, value, None, None, False) if key == tested and key in model:
+            model[key] = value, model[key][1]
+            return None
         case Put(key, value, ttl, lease, session):
             model[key] = value, "ttl" if ttl else "session" if session else lease
             return None

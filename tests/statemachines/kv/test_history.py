@@ -202,7 +202,7 @@ def test_a_rollback_skips_temporary_keys_and_can_be_undone():
         KeyValue.put_many, [Put("changed", b""), Put("new", b""), Put("new lock", b"", session=True)]
     )
     replica.call(KeyValue.put_with_ttl, "given ttl", b"", "9s")
-    replica.call(KeyValue.compare_and_set, "ttl", b"", b"permanent")
+    replica.call(KeyValue.put, "ttl", b"permanent")
     replica.call(KeyValue.delete_prefix, "d/")
     result = replica.call(KeyValue.roll_back_keys, "", good)
     assert (result.written, result.deleted, result.skipped) == (3, 1, 4)

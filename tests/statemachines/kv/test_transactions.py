@@ -41,7 +41,7 @@ def transact(replica: Replica, model: Model, random: Random, leases: list[int]) 
     arguments = [IfValue(key, op, b"1")], then, otherwise  # type: ignore[arg-type]
     changed, before = dict(model), replica.state()
     try:
-        expected = [run_on_model(changed, operation) for operation in (then if holds else otherwise)]
+        expected = [run_on_model(changed, operation, key) for operation in (then if holds else otherwise)]
     except ValueError:
         with pytest.raises(kv.NotANumber):
             replica.call(KeyValue.txn, *arguments)
@@ -102,6 +102,14 @@ def test_the_store_equals_a_dict_with_restarts_between_any_two_commands(seed: in
             case 9:
                 replica.call(KeyValue.put_with_ttl, key := random_key(random), b"6", "1s")
                 model[key] = b"6", "ttl"
+            case 10 if model:
+                key = random.choice(sorted(model))
+                stored = replica.call(KeyValue.get, key)
+                if random.random() < 0.5:
+                    replica.call(KeyValue.compare_and_set, key, stored.value, b"7")
+                else:
+                    replica.call(KeyValue.set_if_version, key, stored.version, b"7")
+                model[key] = b"7", model[key][1]
             case _:
                 model = transact(replica, model, random, leases)
         model = {key: held for key, held in model.items() if held[1] != ended}
