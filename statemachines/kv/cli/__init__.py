@@ -128,9 +128,8 @@ def put(
 ) -> None:
     """Write VALUE under KEY. If VALUE is `-`, read it from piped input.
 
-    `-` is a plain hyphen without a redirection, and in a `while read` loop over a file. In a loop over a pipe, it takes
-    the rest of the pipe, with a warning. In scripts, put `--` before KEY to store any VALUE as it is, and use
-    `--file -` to store the input.
+    `-` is a plain hyphen without a redirection, and in a `while read` loop over a file. It is rejected if the input may
+    belong to the calling script. Put `--` before KEY to store any VALUE as it is, or use `--file -` to store the input.
     """
     if (value is None) == (file is None):
         raise click.UsageError(
@@ -138,7 +137,7 @@ def put(
         )
     if ttl is not None and lease is not None:
         raise click.UsageError("give --ttl or --lease, not both")
-    content = _read_value(raftlog, key, value or "", file)
+    content = _read_value(raftlog, value or "", file)
     with _connect(raftlog) as client:
         if lease is not None:
             version = client.call(KeyValue.put_many, [Put(key, content, lease=lease)])
@@ -229,7 +228,7 @@ def cas(
         raise click.UsageError("say what to do with one of --set, --file and --delete")
     if ttl is not None and (remove or if_value is not None):
         raise click.UsageError("--ttl goes with --set, and with --if-absent or --if-version")
-    new = None if remove else _read_value(raftlog, key, value or "", file)
+    new = None if remove else _read_value(raftlog, value or "", file)
     try:
         with raftlog.connect(KeyValue) as client:
             if if_value is not None:
@@ -565,8 +564,8 @@ def _time_left(ttl: int) -> str:
     return format_duration(ttl // 1000 or ttl / 1000)
 
 
-def _read_value(raftlog: Invocation, key: str, argument: str, file: BinaryIO | None = None) -> bytes:
-    if argument == "-" and not has_separator() and means_input(encoded(key)):
+def _read_value(raftlog: Invocation, argument: str, file: BinaryIO | None = None) -> bytes:
+    if argument == "-" and not has_separator() and means_input():
         file = sys.stdin.buffer
     content = encoded(argument) if file is None else file.read(_MAX_VALUE_BYTES + 1)
     if len(content) > _MAX_VALUE_BYTES:

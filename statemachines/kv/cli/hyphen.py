@@ -15,11 +15,18 @@ import click
 _LOOK_BACK = 1 << 16
 """The number of bytes before a file's position in which to search for the line that was read last."""
 _LONE_HYPHEN = re.compile(rb"(?<![\w-])-(?![\w-])")
-_WORD = re.compile(rb"[\w\x80-\xff]+")
+_AMBIGUOUS = (
+    "the value is -, and the calling script may read standard input too: put -- before KEY to store a hyphen, or use "
+    "--file - to store the input. Nothing was written"
+)
 
 
-def means_input(key: bytes) -> bool:
-    """Return whether `-` as the value of `key` stands for standard input. Warn if that is a guess."""
+def means_input() -> bool:
+    """Return whether `-` as a value stands for standard input.
+
+    Raises:
+        click.UsageError: both meanings are possible.
+    """
     try:
         descriptor = sys.stdin.fileno()
         status = os.fstat(descriptor)
@@ -27,7 +34,9 @@ def means_input(key: bytes) -> bool:
             return False
         if not stat.S_ISREG(status.st_mode):
             # A pipe has no position, so nothing shows whether a caller that shares the pipe reads from it.
-            return _guess(is_input=True) if _caller_shares(status) else True
+            if _caller_shares(status):
+                raise click.UsageError(_AMBIGUOUS)
+            return True
         if not (position := os.lseek(descriptor, 0, os.SEEK_CUR)):
             return True
         consumed = os.pread(descriptor, min(position, _LOOK_BACK), max(position - _LOOK_BACK, 0))
@@ -35,10 +44,9 @@ def means_input(key: bytes) -> bool:
         return False
     # The caller has read a part of the file. In a loop, the last line of that part has supplied the arguments.
     line = re.split(rb"[\n\0]", consumed.rstrip(b"\r\n\0"))[-1]
-    if _LONE_HYPHEN.search(line):
-        return False if line.rstrip(b" \t\"'").endswith(b"-") else _guess(is_input=False)
-    names_key = not set(_WORD.findall(line)[:1]).isdisjoint(_WORD.findall(key))
-    return _guess(is_input=position < status.st_size and not names_key)
+    if _LONE_HYPHEN.search(line) and line.rstrip(b" \t\"'").endswith(b"-"):
+        return False
+    raise click.UsageError(_AMBIGUOUS)
 
 
 def _caller_shares(pipe: os.stat_result) -> bool:
@@ -55,13 +63,3 @@ def _caller_shares(pipe: os.stat_result) -> bool:
         return pid != 0 and os.path.samestat(os.stat(f"/proc/{pid}/fd/0"), pipe)
     except OSError:  # not Linux, or another user's process
         return True
-
-
-def _guess(*, is_input: bool) -> bool:
-    action = "storing the rest of that input" if is_input else "storing a hyphen"
-    click.echo(
-        f"raftlog: warning: the value is -, and the calling script may read standard input too; {action}. "
-        "Put -- before KEY to store a hyphen, or use --file - to store the input",
-        err=True,
-    )
-    return is_input
