@@ -2,7 +2,7 @@
 
 Nodes are named `n1`, `n2` and so on, and clients `c1`, `c2`. `leader` stands for the leader at the start of the
 fault; without a leader, the fault is skipped. Times count from the start of the run. Pass times and durations as
-`timedelta`s or as texts such as `"250ms"`; the fields hold microseconds, which you may pass too.
+`timedelta`s or as texts such as `"250ms"`; the fields hold microseconds, and `simulate` rejects bare numbers.
 The class names are tags in saved plans, so a renamed class must keep its tag.
 
 - `base`, `infrastructure`, `operations`, `machine_code`, `archives_and_links`: the faults, by what they affect.

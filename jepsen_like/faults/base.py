@@ -2,12 +2,14 @@
 
 from collections.abc import Iterator
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 import msgspec
 
 from raftlog.core.ids import Micros
-from raftlog.util.units import Duration, to_seconds
+from raftlog.core.settings import MicrosField
+from raftlog.testing.network import NetworkConditions
+from raftlog.util.units import Duration, to_seconds, unit_needed
 
 LEADER = "leader"
 """The name that stands for the node that leads when the fault begins."""
@@ -32,19 +34,14 @@ _DURATION_FIELDS = frozenset(
     ]
 )
 
-# A struct has one type for a field and its argument. With `Any`, type checkers accept a `timedelta` as the argument.
-if TYPE_CHECKING:
-    Span: TypeAlias = Micros | Any
-else:
-    Span = Micros
-"""A field that takes a `timedelta`, a text with a unit or microseconds, and holds microseconds."""
+Span: TypeAlias = MicrosField
 
 
 class Skipped(Exception):
     """A fault cannot be injected in the current state of the cluster. The message says why."""
 
 
-class Fault(msgspec.Struct, frozen=True, kw_only=True, tag=True, tag_field="fault"):
+class Fault(msgspec.Struct, frozen=True, kw_only=True, dict=True, tag=True, tag_field="fault"):
     """The base class of faults and operator actions. `at` is the virtual time at which the fault begins."""
 
     at: Span
@@ -53,6 +50,20 @@ class Fault(msgspec.Struct, frozen=True, kw_only=True, tag=True, tag_field="faul
         for field in _DURATION_FIELDS.intersection(self.__struct_fields__):
             if isinstance(value := getattr(self, field), timedelta | str):
                 msgspec.structs.force_setattr(self, field, round(signed_seconds(value) * 1e6))
+                vars(self).setdefault("_with_unit", set()).add(field)
+
+    def require_units(self) -> None:
+        """Raise TypeError if a user has written a time as a bare number. Only stored and generated plans have those."""
+        for field in msgspec.structs.fields(self):
+            value = getattr(self, field.name)
+            if isinstance(value, NetworkConditions):
+                value.require_units()
+            elif (
+                field.name in _DURATION_FIELDS
+                and field.name not in vars(self).get("_with_unit", ())
+                and value not in (0, FOREVER, field.default)
+            ):
+                raise TypeError(unit_needed(f"{type(self).__name__}.{field.name}", value, "microseconds"))
 
     # A subclass replaces these properties by constants, as in `layer = "disk"`.
 

@@ -2,7 +2,7 @@
 
 from typing import Any, TypeAlias
 
-from jepsen_like.faults.base import Fault
+from jepsen_like.faults.base import Fault, Span
 from jepsen_like.faults.infrastructure import (
     Crash,
     Damage,
@@ -20,7 +20,6 @@ from jepsen_like.faults.infrastructure import (
     WallJump,
     Wipe,
 )
-from raftlog.core.ids import Micros
 
 
 class RollingUpgrade(Fault, frozen=True, kw_only=True):
@@ -59,9 +58,9 @@ class Delay(Fault, frozen=True, kw_only=True):
     """An extra `delay` for an application's requests, or for its `responses`, plus a random time of up to `jitter`."""
 
     application: str
-    delay: Micros
+    delay: Span
     responses: bool = False
-    jitter: Micros = 0
+    jitter: Span = 0
 
     @property
     def text(self) -> str:

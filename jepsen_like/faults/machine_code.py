@@ -3,7 +3,6 @@
 from typing import Literal, TypeAlias
 
 from jepsen_like.faults.base import Fault, Span
-from raftlog.core.ids import Micros
 
 SwitchStep: TypeAlias = Literal["marked", "crossed", "switched"]
 
@@ -35,7 +34,7 @@ class Deploy(Fault, frozen=True, kw_only=True):
     """Whether the nodes are stopped gracefully instead of being killed."""
     goes_back: bool = False
     """Whether the operator then deploys the previous release."""
-    helper_latency: Micros = 0
+    helper_latency: Span = 0
     """The time that a helper takes to start, and for each batch of entries."""
     nodes: tuple[str, ...] = ()
     """The nodes that cannot run the old code in a helper."""

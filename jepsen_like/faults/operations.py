@@ -3,7 +3,6 @@
 from typing import Literal, TypeAlias
 
 from jepsen_like.faults.base import ALL_TIERS, LEADER, Fault, Span
-from raftlog.core.ids import Micros
 from raftlog.core.versions import LEVEL, Versions
 
 # -- members and releases
@@ -217,7 +216,7 @@ class SplitMachine(Fault, frozen=True, kw_only=True):
     """An operator splits the state machine `journals`, and tries again until the split has finished."""
 
     shards: int
-    keep_parents: Micros = 0
+    keep_parents: Span = 0
     """How long the parents stay afterwards, or 0 for the default, which outlasts the run."""
 
     text = "split the journals into {shards} shards"
@@ -257,7 +256,7 @@ class AtSplitStep(Fault, frozen=True, kw_only=True):
     occurrence: int = 1
     how: SplitTrouble
     victims: SplitVictims = "leader"
-    span: Micros = 0
+    span: Span = 0
 
     text = "at the split's step {step} #{occurrence}: {how} ({victims})"
 
@@ -299,6 +298,6 @@ class AtSpreadStep(Fault, frozen=True, kw_only=True):
     step: SpreadStep
     how: SpreadTrouble
     victims: SpreadVictims = "caller"
-    span: Micros = 0
+    span: Span = 0
 
     text = "at the topics' step {step}: {how} ({victims})"

@@ -114,6 +114,8 @@ def _values_and_names(faults: Faults) -> tuple[tuple[AnyFault, ...], tuple[str, 
             "these faults cannot be scheduled: inject them from a test, see `raftlog docs faults`"
         )
     values = tuple(fault for fault in faults if isinstance(fault, Fault))
+    for value in values:
+        value.require_units()
     names = tuple(stored_kind(fault) for fault in faults if isinstance(fault, str))
     if values and names:
         raise ValueError("faults are either names of kinds or values with times, not both")
@@ -143,7 +145,10 @@ def plan_for(seed: int, options: PlanOptions) -> Plan:
         raise ValueError(f"seed {seed:,}: seeds are 0 to {FIRST_RESERVED_SEED - 1:,}")
     generated = generate_cluster_plan(seed, "node", span=options.span)
     timing = generated.settings
-    settings = Settings(election_timeout=timing.election_timeout, heartbeat=timing.heartbeat)
+    settings = Settings(
+        election_timeout=timedelta(microseconds=timing.election_timeout),
+        heartbeat=timedelta(microseconds=timing.heartbeat),
+    )
     names = tuple(f"n{number}" for number in range(1, options.nodes + 1))
     faults = options.faults or _generate_faults(Random(f"{seed}/user/faults"), options, names)
     if (

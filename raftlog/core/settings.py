@@ -1,5 +1,7 @@
 """The timeouts and size limits of the Raft algorithm. No setting can disable a safety guarantee."""
 
+from typing import TYPE_CHECKING, Any, ClassVar, TypeAlias
+
 import msgspec
 
 from raftlog.core.ids import Micros
@@ -18,15 +20,45 @@ clock up to a twelfth too fast or too slow, so two clock rates may differ by 13 
 """
 
 
-class Settings(msgspec.Struct, frozen=True, kw_only=True):
-    """The timeouts (as `timedelta`s, or in microseconds) and size limits (in bytes) of one Raft core.
+# A struct has one type for a field and its argument. With `Any`, type checkers accept a `timedelta` as the argument.
+if TYPE_CHECKING:
+    MicrosField: TypeAlias = Micros | Any
+else:
+    MicrosField = Micros
+"""A field that takes a duration with a unit, and holds microseconds."""
+
+
+class TakesDurations(msgspec.StructMeta):
+    """The metaclass of a keyword-only struct whose constructor takes a `timedelta` for each of its `duration_fields`.
+
+    Decoding and `replace` do not call the constructor, and therefore pass the stored microseconds.
+    """
+
+    duration_fields: tuple[str, ...]
+
+    def __call__(cls, /, *args: Any, **fields: Any) -> Any:  # noqa: N805 - a metaclass
+        for name in cls.duration_fields:
+            value: Any = fields.get(name)
+            if hasattr(value, "total_seconds"):  # the core imports no module with a clock
+                fields[name] = round(value.total_seconds() * 1_000_000)
+            elif value:
+                raise TypeError(f"{name} is {value!r}: pass a timedelta, such as timedelta(seconds=1)")
+        return super().__call__(*args, **fields)
+
+
+class Settings(msgspec.Struct, metaclass=TakesDurations, frozen=True, kw_only=True):
+    """The timeouts and size limits (in bytes) of one Raft core.
+
+    Pass a timeout as a `timedelta`. The field holds microseconds.
 
     Invariants: `heartbeat * 3 <= election_timeout`; `max_append <= max_inflight <= max_unapplied`.
     """
 
-    election_timeout: Micros = 1_000_000
+    duration_fields: ClassVar = ("election_timeout", "heartbeat")
+
+    election_timeout: MicrosField = 1_000_000
     """A follower campaigns after 1 to 1.5 timeouts without a leader. A leader steps down after 1 without a quorum."""
-    heartbeat: Micros = 100_000
+    heartbeat: MicrosField = 100_000
     max_append: int = 256 * 1024
     """The max bytes of entries in one `AppendRequest`. A single larger entry is still sent."""
     max_inflight: int = 1024 * 1024
@@ -42,7 +74,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """Whether, under load, followers outside the fastest quorum get entries in batches, five per heartbeat interval."""
 
     def __post_init__(self) -> None:
-        convert_to_microseconds(self, "election_timeout", "heartbeat")
         if self.heartbeat <= 0 or self.heartbeat * 3 > self.election_timeout:
             raise ValueError(
                 f"heartbeat {self.heartbeat / 1000:g} ms must be positive and at most a third of the election timeout,"
@@ -82,11 +113,3 @@ def next_aligned_heartbeat(now: Micros, interval: Micros) -> Micros:
     All groups of a node send heartbeats at these times, so that one packet per peer carries them all.
     """
     return now + interval - now % interval
-
-
-def convert_to_microseconds(settings: msgspec.Struct, *names: str) -> None:
-    """Replace each `timedelta` in these fields of a new, frozen struct by its microseconds."""
-    for name in names:
-        value = getattr(settings, name)
-        if hasattr(value, "total_seconds"):  # the core imports no module with a clock
-            msgspec.structs.force_setattr(settings, name, round(value.total_seconds() * 1_000_000))

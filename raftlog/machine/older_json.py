@@ -18,7 +18,12 @@ from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.serialization import map_deep, with_private_fields
 from raftlog.machine.values.codec import ARGUMENTS, codec_of
-from raftlog.machine.values.durations import mapper_of, with_milliseconds, write_milliseconds
+from raftlog.machine.values.durations import (
+    mapper_of,
+    takes_duration_texts,
+    with_decodable_durations,
+    write_milliseconds,
+)
 from raftlog.machine.values.nodes import OBJECT_TYPES, PydanticClass, classes_of, has_node, walk_type
 from raftlog.machine.values.object_fields import SCALAR_TYPES, ObjectChecker
 from raftlog.machine.values.type_tree import is_native, type_tree
@@ -54,7 +59,7 @@ def decode_arguments(
     call, content = method.call, text.strip() or b"[]"
     if not content.startswith((b"[", b"{")):  # a file with a byte-order mark, or in UTF-16
         content = decode_text(text).strip().encode()
-    if call.has_rules or call.own_decoders or call.durations:
+    if call.has_rules or call.own_decoders or _takes_duration_texts(method):
         try:
             return _decode_each_argument(method, content, objects or {})
         except (ValueError, TypeError, RecursionError) as error:
@@ -84,6 +89,11 @@ def decode_arguments(
     except ValueError as error:
         raise ArgumentsRefused(str(error)) from None
     return msgspec.structs.astuple(arguments)
+
+
+@cache
+def _takes_duration_texts(method: Method[..., ..., Any]) -> bool:
+    return any(takes_duration_texts(field.type) for field in method.call.parameters)
 
 
 def _decode_each_argument(
@@ -118,7 +128,7 @@ def _decode_argument(annotation: Any, content: bytes, default: object) -> Any:
     # Keys that msgspec would drop may be aliases.
     if not is_native(annotation) or ObjectChecker.of(annotation).find_data_loss(msgspec.json.decode(content)):
         return form_of(annotation).read(parse_json(content))
-    content = with_milliseconds(type_tree(annotation), content, default)
+    content = with_decodable_durations(type_tree(annotation), content, default)
     nodes = {
         classes_of(node)[0]: node
         for node in walk_type(type_tree(annotation))

@@ -9,23 +9,26 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextvars import Context
 from dataclasses import dataclass
+from datetime import timedelta
 from random import Random
 from typing import Literal, Protocol, TypeAlias
 
 from raftlog.core.ids import Micros
+from raftlog.core.settings import MicrosField
 from raftlog.testing.loop import SimLoop
+from raftlog.util.units import Duration, to_seconds, unit_needed
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class NetworkConditions:
     """The delays and faults of a simulated network. Probabilities are per frame, between 0 and 1.
 
     Only frames between nodes are lost, duplicated or reordered. A client's link is a reliable stream that only
-    slows down.
+    slows down. Pass durations as `timedelta`s or as texts such as "5ms". The fields hold microseconds.
     """
 
-    delay: tuple[Micros, Micros] = (100, 1_000)
-    """The range of the one-way delay in microseconds, sampled uniformly."""
+    delay: tuple[MicrosField, MicrosField] = (100, 1_000)
+    """The range of the one-way delay, sampled uniformly."""
     loss: float = 0.0
     """The probability that a frame between nodes is dropped, or that a client's frame takes `retransmission` longer."""
     duplicate: float = 0.0
@@ -33,9 +36,31 @@ class NetworkConditions:
     """The probability that a frame ignores its stream's order and takes up to ten times the max delay."""
     breaks: float = 0.0
     """The probability that a frame is lost and breaks its connection."""
-    retransmission: Micros = 200_000
-    patience: Micros = 3_000_000
+    retransmission: MicrosField = 200_000
+    patience: MicrosField = 3_000_000
     """The connection timeout: a connection breaks once its route has been cut for this long."""
+
+    def __post_init__(self) -> None:
+        bare: list[tuple[str, float]] = []
+
+        def micros(name: str, value: Duration) -> float:
+            if isinstance(value, timedelta | str):
+                return round(to_seconds(value) * 1_000_000)
+            if value and getattr(self, name) != getattr(NetworkConditions, name):
+                bare.append((name, value))
+            return value
+
+        vars(self).update(
+            delay=tuple(micros("delay", bound) for bound in self.delay),
+            retransmission=micros("retransmission", self.retransmission),
+            patience=micros("patience", self.patience),
+            _bare=bare,
+        )
+
+    def require_units(self) -> None:
+        """Raise TypeError if a duration was given as a bare number."""
+        for name, number in vars(self)["_bare"]:
+            raise TypeError(unit_needed(f"NetworkConditions.{name}", number, "microseconds"))
 
 
 Resets: TypeAlias = Literal["none", "crashes", "crashes and cuts"]

@@ -3,6 +3,8 @@
 Each plan must pass. `test_guards` plants the mutant of the same name, and expects one of its listed oracles to fire.
 """
 
+from datetime import timedelta
+
 import pytest
 from msgspec.structs import replace
 
@@ -41,7 +43,9 @@ MUTANTS = {
 }
 LIGHT = Workload(clients=1, rate=5.0, keys=3)
 LARGE_WRITES = replace(LIGHT, rate=10.0, reads=0.0, size=1_500)
-SLOW_TIMERS = Settings(election_timeout=SECOND, heartbeat=SECOND // 4)
+SLOW_TIMERS = Settings(
+    election_timeout=timedelta(microseconds=SECOND), heartbeat=timedelta(microseconds=SECOND // 4)
+)
 """Saves CPU time in a run whose oracle fires only after two virtual minutes."""
 
 

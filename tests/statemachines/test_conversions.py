@@ -8,7 +8,7 @@ from functools import partial
 import msgspec
 import pytest
 
-from raftlog import Context, command, encode_call
+from raftlog import Context, Machine, command, encode_call
 from raftlog.machine.call_errors import ArgumentsRefused
 from raftlog.machine.json_calls import read_arguments
 from raftlog.machine.json_form import BadJson, form_of, read_word
@@ -115,6 +115,24 @@ def test_the_older_json_takes_a_unit_and_rejects_a_bare_number():
         assert method.call.encode_decoded(*decoded) == encode_call(method, *with_unit)
         with pytest.raises(ArgumentsRefused, match='60 has no unit: write "60s"'):
             decode_arguments(method, msgspec.json.encode(bare))
+
+
+@dataclass
+class Retry:
+    pauses: list[timedelta]
+
+
+class Reminders(Machine):
+    @command
+    def remind(self, after: timedelta, retry: Retry | None = None) -> None: ...
+
+
+@pytest.mark.parametrize("read", [decode_arguments, read_arguments])
+def test_a_timedelta_parameter_takes_text_in_both_json_forms(read):
+    content = b'{"after": "10min", "retry": {"pauses": ["1min", "PT2M"]}}'
+    assert read(Reminders.remind, content) == (10 * MINUTE, Retry([MINUTE, 2 * MINUTE]))
+    with pytest.raises((ArgumentsRefused, BadJson), match="after"):
+        read(Reminders.remind, b'{"after": 600}')
 
 
 def test_limits_that_json_returns_can_be_sent_again():

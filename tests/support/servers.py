@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from datetime import timedelta
 from pathlib import Path
 
 from raftlog.admin import Operator, StatusReply
@@ -21,7 +22,7 @@ from tests.support.polling import until
 
 CLUSTER = ClusterId(7)
 HERE = Address("127.0.0.1", 0)
-STEADY = Settings(election_timeout=3_000_000, heartbeat=30_000)
+STEADY = Settings(election_timeout=timedelta(seconds=3), heartbeat=timedelta(milliseconds=30))
 """Settings with which a stall of the test's process deposes no leader. A new cluster elects a leader at once."""
 
 

@@ -2,6 +2,7 @@
 
 import dataclasses
 from collections.abc import Sequence
+from datetime import timedelta
 from random import Random
 
 from msgspec.structs import replace
@@ -34,7 +35,9 @@ def generate_combined_plan(seed: int, features: Sequence[Feature], max_span: Mic
         voters=max((feature.voters for feature in features), default=3),
         non_members=1,
         machine=first,
-        settings=Settings(election_timeout=_TIMEOUT, heartbeat=_TIMEOUT // 4),
+        settings=Settings(
+            election_timeout=timedelta(microseconds=_TIMEOUT), heartbeat=timedelta(microseconds=_TIMEOUT // 4)
+        ),
         weather=dataclasses.replace(
             network_conditions(random, calm=random.random() < 0.7), delay=(200, 3_000), patience=_TIMEOUT
         ),

@@ -1,6 +1,7 @@
 """Generates a run's settings other than faults: timeouts, limits, network conditions, snapshots and workload."""
 
 from collections.abc import Callable
+from datetime import timedelta
 from random import Random
 
 import msgspec
@@ -17,8 +18,8 @@ def settings(random: Random) -> Settings:
     max_append = random.choice((512, 4 << 10, 256 << 10))
     max_inflight = max_append * random.choice((1, 3, 8))
     return Settings(
-        election_timeout=election_timeout,
-        heartbeat=election_timeout // random.choice((4, 10)),
+        election_timeout=timedelta(microseconds=election_timeout),
+        heartbeat=timedelta(microseconds=election_timeout // random.choice((4, 10))),
         max_append=max_append,
         max_inflight=max_inflight,
         max_unapplied=max_inflight * random.choice((2, 64)),

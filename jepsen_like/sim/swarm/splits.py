@@ -6,6 +6,7 @@ loaded, and all their faults wait for a step.
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from datetime import timedelta
 from random import Random
 from typing import get_args
 
@@ -78,7 +79,9 @@ def generate_split_plan(seed: int, max_span: Micros) -> Plan:
         span=span,
         voters=voters,
         machine="journals" if origin == "first" else "key-value",
-        settings=Settings(election_timeout=_TIMEOUT, heartbeat=_TIMEOUT // 4),
+        settings=Settings(
+            election_timeout=timedelta(microseconds=_TIMEOUT), heartbeat=timedelta(microseconds=_TIMEOUT // 4)
+        ),
         weather=replace(
             network_conditions(random, calm=is_gentle or random.random() < 0.3), patience=_TIMEOUT
         ),

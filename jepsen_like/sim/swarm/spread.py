@@ -5,6 +5,7 @@ An instruction is under way for milliseconds. So these plans are short, and thei
 
 from collections.abc import Iterator
 from dataclasses import replace
+from datetime import timedelta
 from random import Random
 from typing import get_args
 
@@ -60,7 +61,9 @@ def generate_spread_plan(seed: int, max_span: Micros) -> Plan:
         span=span,
         voters=voters,
         machine="topics" if is_first else "key-value",
-        settings=Settings(election_timeout=_TIMEOUT, heartbeat=_TIMEOUT // 4),
+        settings=Settings(
+            election_timeout=timedelta(microseconds=_TIMEOUT), heartbeat=timedelta(microseconds=_TIMEOUT // 4)
+        ),
         weather=replace(
             network_conditions(random, calm=random.random() < 0.85), delay=(200, 3_000), patience=_TIMEOUT
         ),

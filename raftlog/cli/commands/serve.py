@@ -9,6 +9,7 @@ import os
 import sys
 import tomllib
 from collections.abc import Callable
+from datetime import timedelta
 from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any
@@ -101,7 +102,7 @@ def retention_options(function: Callable[..., Any]) -> Callable[..., Any]:
     def command(**given: Any) -> Any:
         values = {field: given.pop(f"retention_{field}") for field in _RETENTION_FLAGS}
         for field in ("age", "keep_age"):
-            values[field] = round(values[field] * 1_000_000)
+            values[field] = timedelta(seconds=values[field])
         try:
             retention = Retention(**values)
         except ValueError as error:
@@ -381,7 +382,9 @@ def command(
             explains_faults=is_local,
             tls=invocation.tls(),
             settings=Settings(
-                election_timeout=election_timeout * 1000, heartbeat=heartbeat * 1000, thrifty=thrifty
+                election_timeout=timedelta(milliseconds=election_timeout),
+                heartbeat=timedelta(milliseconds=heartbeat),
+                thrifty=thrifty,
             ),
             disk_factory=LocalDisk if disk_factory is None else resolve_name(disk_factory),
             failpoints=failpoints_from_environment(_log_failpoint),

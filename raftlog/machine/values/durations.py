@@ -8,6 +8,7 @@ such as "10min".
 import copy
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from typing import Any, Final, TypeAlias
@@ -15,7 +16,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 from msgspec import inspect as shapes
 
-from raftlog.machine.values.nodes import OBJECT_TYPES, children, classes_of, unwrapped, walk_type
+from raftlog.machine.values.nodes import OBJECT_TYPES, children, classes_of, has_node, unwrapped, walk_type
 from raftlog.machine.values.validation import InvalidValue
 from raftlog.util.units import parse_duration, unit_needed
 
@@ -109,6 +110,11 @@ def has_durations(node: shapes.Type) -> bool:
     return any(map(is_duration, walk_type(node)))
 
 
+def takes_duration_texts(node: shapes.Type) -> bool:
+    """Return whether a type contains a duration or a `timedelta`."""
+    return has_durations(node) or has_node(node, shapes.TimeDeltaType)
+
+
 def mapper_of(node: shapes.Type, name: str, default: object = None) -> _Mapper | None:
     """Return the function that converts the durations in the values of a type, or None if the type has none."""
     if not has_durations(node):
@@ -182,20 +188,27 @@ def _map_fields(cls: type, fields: Sequence[tuple[str, _Mapper]], value: Any, co
     return changed
 
 
-def with_milliseconds(node: shapes.Type, content: bytes, default: object = None) -> bytes:
-    """Replace each duration in msgspec's JSON of a value by its integer. Malformed parts are left to the decoder.
+def with_decodable_durations(node: shapes.Type, content: bytes, default: object = None) -> bytes:
+    """Rewrite each duration in the JSON of a value as msgspec decodes it. Malformed parts are left to the decoder.
+
+    That is an integer, or ISO 8601 for a parameter or field that is annotated as a `timedelta`.
 
     Raises:
         InvalidValue: a duration lacks its unit.
     """
-    if not has_durations(node) or content == b"null":
+    if not takes_duration_texts(node) or content == b"null":
+        return content
+    if isinstance(node, shapes.TimeDeltaType):
+        with suppress(ValueError, OverflowError):
+            if not (text := msgspec.json.decode(content, type=str)).startswith("P"):
+                return msgspec.json.encode(timedelta(seconds=parse_duration(text, unit=None)))
         return content
     if is_duration(node):
         data = msgspec.json.decode(content)
         return content if data == default else b"%d" % read_milliseconds(data)
     if isinstance(node, shapes.Metadata | shapes.UnionType):
         part = next((each for each in children(node) if _fits(each, content)), None)
-        return content if part is None else with_milliseconds(part, content, default)
+        return content if part is None else with_decodable_durations(part, content, default)
     if not content.startswith((b"[", b"{")):
         return content
     items: Any = _split_json(content)
@@ -215,7 +228,7 @@ def with_milliseconds(node: shapes.Type, content: bytes, default: object = None)
     for key, step, inner, inner_default in places:
         if key in keys:
             try:
-                items[key] = msgspec.Raw(with_milliseconds(inner, bytes(items[key]), inner_default))
+                items[key] = msgspec.Raw(with_decodable_durations(inner, bytes(items[key]), inner_default))
             except InvalidValue as error:
                 raise error.within(step) from None
     return msgspec.json.encode(items)
@@ -223,7 +236,7 @@ def with_milliseconds(node: shapes.Type, content: bytes, default: object = None)
 
 def _fits(node: shapes.Type, content: bytes) -> bool:
     """Return whether a member of a union has durations, and is the member of a JSON value if it has a tag."""
-    if not has_durations(node):
+    if not takes_duration_texts(node):
         return False
     if not isinstance(node := unwrapped(node), shapes.StructType) or node.tag is None:
         return True

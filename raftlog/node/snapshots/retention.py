@@ -1,12 +1,14 @@
 """`Retention`: when snapshots are taken, and how much of the log is kept behind them."""
 
+from typing import ClassVar
+
 import msgspec
 
 from raftlog.core.ids import Index, Micros
-from raftlog.core.settings import convert_to_microseconds
+from raftlog.core.settings import MicrosField, TakesDurations
 
 
-class Retention(msgspec.Struct, frozen=True, kw_only=True):
+class Retention(msgspec.Struct, metaclass=TakesDurations, frozen=True, kw_only=True):
     """The policy for taking snapshots and compacting the log.
 
     A snapshot is due when `entries`, `bytes` or `age` is reached since the last snapshot, or when the state machine
@@ -18,19 +20,21 @@ class Retention(msgspec.Struct, frozen=True, kw_only=True):
     the previous snapshot are kept. An idle group drops its old entries after `age`, because groups share segment
     files.
 
-    An age is a `timedelta`, or a number of microseconds.
+    Pass an age as a `timedelta`. The field holds microseconds.
 
     Example:
         retention = Retention(entries=10_000, keep_entries=1_000)
     """
 
+    duration_fields: ClassVar = ("age", "keep_age")
+
     entries: int = 100_000
     bytes: int = 64 << 20
     """The size of new entries, as stored in the log, that makes a snapshot due."""
-    age: Micros = 3_600_000_000
+    age: MicrosField = 3_600_000_000
     keep_entries: int = 10_000
     keep_bytes: int = 16 << 20
-    keep_age: Micros = 3_600_000_000
+    keep_age: MicrosField = 3_600_000_000
     """The max age, in log time, of entries kept for followers. Checked after each snapshot."""
     most_bytes: int = 1 << 30
     """The size of the whole log on disk beyond which only the entries that the state needs are kept."""
@@ -38,7 +42,6 @@ class Retention(msgspec.Struct, frozen=True, kw_only=True):
     """The bytes of events kept per group for subscribers, independently of the log. The oldest are dropped first."""
 
     def __post_init__(self) -> None:
-        convert_to_microseconds(self, "age", "keep_age")
         if (
             min(self.entries, self.bytes, self.age, self.event_bytes) <= 0
             or min(self.keep_entries, self.keep_bytes, self.keep_age) < 0

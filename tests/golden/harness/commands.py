@@ -3,6 +3,7 @@
 import re
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from datetime import timedelta
 from itertools import islice
 from typing import Any
 
@@ -115,13 +116,15 @@ class Commands:
         seed, clock = int(knobs.pop("seed", "0")), span(knobs.pop("clock", "10s"))
         versions, thrifty = pop_versions(knobs), knobs.pop("thrifty", "no") == "yes"
         numbers = {name: int(knobs.pop(name)) for name in sorted(_SIZES & knobs.keys())}
-        numbers |= {name: span(knobs.pop(name)) for name in sorted(_SPANS & knobs.keys())}
+        spans = {
+            name: timedelta(microseconds=span(knobs.pop(name))) for name in sorted(_SPANS & knobs.keys())
+        }
         if knobs:
             raise ValueError(f"unknown setting {', '.join(sorted(knobs))}")
         self._cluster = ScriptedCluster(
             membership(groups),
             non_members=non_members,
-            settings=Settings(**numbers, thrifty=thrifty),
+            settings=Settings(**numbers, **spans, thrifty=thrifty),
             versions=versions,
             seed=seed,
             now=clock,

@@ -120,13 +120,13 @@ async def add(client, random):
 
 def test_a_scheduled_fault_that_cannot_fire_is_rejected():
     with pytest.raises(ValueError, match="did you mean 'leader'"):
-        simulate(Counter, add, faults=[faults.Kill(at=0, nodes=("laeder",), down=1)])
+        simulate(Counter, add, faults=[faults.Kill(at=0, nodes=("laeder",), down="1us")])
     with pytest.raises(ValueError, match="two sides"):
-        simulate(Counter, add, faults=[faults.Partition(at=0, sides=(("n1",),), span=1)])
+        simulate(Counter, add, faults=[faults.Partition(at=0, sides=(("n1",),), span="1us")])
 
 
 @pytest.mark.medium
 def test_a_scheduled_fault_that_was_always_skipped_is_reported():
-    early = faults.Kill(at=0, nodes=("leader",), down=1)
+    early = faults.Kill(at=0, nodes=("leader",), down="1us")
     with pytest.warns(FaultMissedWarning, match='"kill leader" at 0 s never fired'):
         simulate(Counter, add, seeds=1, span="2s", faults=[early], another_process=False, slow=None)

@@ -235,7 +235,7 @@ def test_an_unknown_verdict_is_a_remark_and_a_check_excludes_a_model() -> None:
 
 @pytest.mark.medium
 def test_faults_with_times_happen_at_these_times() -> None:
-    values = [faults.Kill(at=2 * SECOND, nodes=("leader",), down=SECOND)]
+    values = [faults.Kill(at="2s", nodes=("leader",), down="1s")]
     report = simulate(m.Counter, add, seeds=[1], span="4s", faults=values, another_process=False)
     assert report.faults == {"kill": 1}
 
@@ -297,6 +297,17 @@ def test_keep_going_runs_all_seeds_and_draws_the_failed_ones(tmp_path: Path) -> 
 def test_unusable_arguments_are_refused_with_a_reason(options: dict[str, Any], words: str) -> None:
     with pytest.raises(ValueError, match=words):
         simulate(m.Counter, add, **(SHORT | options))
+
+
+def test_a_scheduled_fault_needs_units() -> None:
+    slow = faults.NetworkConditions(delay=("1ms", 50))
+    for fault, words in (
+        (faults.Kill(at=3, nodes=("n1",), down="1s"), "Kill.at is the bare number 3"),
+        (faults.Kill(at="3s", nodes=("n1",), down=1), "Kill.down is the bare number 1"),
+        (faults.Squall(at=0, weather=slow, span="1s"), "delay is the bare number 50"),
+    ):
+        with pytest.raises(TypeError, match=words):
+            simulate(m.Counter, add, **(SHORT | {"faults": [fault]}))
 
 
 @pytest.mark.medium

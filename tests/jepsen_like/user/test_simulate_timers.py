@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import Counter
+from datetime import timedelta
 from random import Random
 
 import pytest
@@ -40,10 +41,10 @@ async def each_has_run_once(client) -> None:
 def jumps_and_new_leaders(random: Random) -> list[faults.Fault]:
     """Every three seconds all clocks are set, by up to a day and most of them forward, and the leader loses power."""
     found: list[faults.Fault] = []
-    for at in range(2 * SECOND, 9 * SECOND, 3 * SECOND):
-        jumps = {node: random.randint(-3_600, 86_400) * SECOND for node in ("n1", "n2", "n3")}
-        found += [faults.WallJump(at=at, node=node, by=by) for node, by in jumps.items()]
-        found.append(faults.Crash(at=at + SECOND // 10, nodes=("leader",), down=random.randint(1, SECOND)))
+    for at in range(2, 9, 3):
+        jumps = {node: timedelta(seconds=random.randint(-3_600, 86_400)) for node in ("n1", "n2", "n3")}
+        found += [faults.WallJump(at=f"{at}s", node=node, by=by) for node, by in jumps.items()]
+        found.append(faults.Crash(at=f"{at}.1s", nodes=("leader",), down=f"{random.randint(1, SECOND)}us"))
     return found
 
 

@@ -32,6 +32,7 @@ from tests.support.processes import TIMEOUT, initialise_cluster, raftlog, run_pr
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 SHOP = """
+from datetime import timedelta
 from raftlog import Context, Machine, command, query
 
 class Shop(Machine):
@@ -44,7 +45,7 @@ class Shop(Machine):
 
     @command
     def add_later(self, context: Context, count: int) -> None:
-        context.call_at(context.now + timedelta(milliseconds=1), Shop.add, "late", count)
+        context.call_after(timedelta(milliseconds=1), Shop.add, "late", count)
 
     @query
     def left(self) -> int:

@@ -9,7 +9,7 @@ import shutil
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from itertools import count
 from pathlib import Path
 
@@ -359,7 +359,9 @@ def running_cluster(directory: Path) -> Iterator[Callable[[], None]]:
 
     async def serve() -> None:
         # A sole voter is never deposed, and the steps of a split are paced by the election timeout.
-        settings = Settings(election_timeout=500_000, heartbeat=50_000)
+        settings = Settings(
+            election_timeout=timedelta(milliseconds=500), heartbeat=timedelta(milliseconds=50)
+        )
         async with member_of_all(
             directory / "n1", KeyValue, {"topics": Topics}, settings=settings, front_end=HERE
         ) as server:

@@ -1,6 +1,7 @@
 """Under load one follower is spared and the other applies in batches: neither loses or hides a write."""
 
 import asyncio
+from datetime import timedelta
 
 import pytest
 
@@ -59,7 +60,7 @@ async def test_followers_have_applied_all_a_heartbeat_after_the_last_write(world
     assert [value(await read(node_of(host), level=Level.LOCAL)) for host in followers] == [count, count]
 
 
-@cluster_test(settings=Settings(election_timeout=3_000_000, heartbeat=1_000_000))
+@cluster_test(settings=Settings(election_timeout=timedelta(seconds=3), heartbeat=timedelta(seconds=1)))
 async def test_a_read_at_a_follower_waits_for_no_pause(world: SimulatedCluster) -> None:
     time, written = asyncio.get_running_loop().time, 0
     for which in (0, 1, 1, 1):

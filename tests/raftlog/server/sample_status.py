@@ -1,5 +1,7 @@
 """A node's status with its optional parts filled in."""
 
+from datetime import timedelta
+
 from raftlog.admin.record_groups import RecordGroupStatus
 from raftlog.admin.values import ArchiveGap, ArchiveStatus, SplitStatus, StartProgress, TableStatus
 from raftlog.core.deployment import CodeStatus
@@ -150,7 +152,7 @@ NODE = NodeStatus(
     disconnected=(3,),
     waits_for="1 of 3 nodes are up",
     start=StartProgress("reading", 1, 2, 0.5),
-    retention=Retention(keep_entries=1, keep_bytes=1, keep_age=1),
+    retention=Retention(keep_entries=1, keep_bytes=1, keep_age=timedelta(microseconds=1)),
     restored=None,
     can=Versions(4, 2),
     runtime={"Python": "3"},

@@ -1,6 +1,7 @@
 """Operators' snapshot requests, on whole nodes in virtual time."""
 
 import asyncio
+from datetime import timedelta
 from functools import partial
 
 import pytest
@@ -24,7 +25,7 @@ from tests.support.cluster import (
 from tests.support.scenarios import simulated
 from tests.support.tally import Tally
 
-NO_SNAPSHOTS = Retention(entries=1 << 40, bytes=1 << 50, age=1 << 60)
+NO_SNAPSHOTS = Retention(entries=1 << 40, bytes=1 << 50, age=timedelta(days=1_000_000))
 
 
 async def request_snapshot(host: Host, **fields: object) -> pb.SnapshotReply:

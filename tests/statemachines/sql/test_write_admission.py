@@ -2,6 +2,7 @@
 
 import asyncio
 import sqlite3
+from datetime import timedelta
 
 import pytest
 
@@ -45,7 +46,10 @@ async def test_a_command_waits_for_the_holder(world, place, holder_place, sessio
 
 
 @PLACES
-@cluster_test(machine=Sql, settings=Settings(election_timeout=200_000, heartbeat=40_000))
+@cluster_test(
+    machine=Sql,
+    settings=Settings(election_timeout=timedelta(milliseconds=200), heartbeat=timedelta(milliseconds=40)),
+)
 async def test_a_command_outwaits_an_idle_holder(world, place):
     async with client_at(world, leader_of, "a") as a, client_at(world, place, "b") as b:
         await driver(a)(INSERT, "idle")

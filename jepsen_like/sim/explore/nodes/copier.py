@@ -21,6 +21,7 @@ arrives too early for the next read confirmation; log time, which stands still.
 from collections import deque
 from collections.abc import Callable, Hashable
 from copy import copy
+from datetime import timedelta
 from random import Random
 from typing import Any, Final, TypeAlias
 
@@ -60,7 +61,10 @@ AFTER_TIMEOUT: Final[Micros] = NOW + 2 * ELECTION_TIMEOUT
 def explored_settings(max_append: int) -> Settings:
     """Return the settings of an explored core, with `max_append` bytes of entries per message."""
     return Settings(
-        election_timeout=ELECTION_TIMEOUT, heartbeat=HEARTBEAT, max_append=max_append, max_inflight=1 << 20
+        election_timeout=timedelta(microseconds=ELECTION_TIMEOUT),
+        heartbeat=timedelta(microseconds=HEARTBEAT),
+        max_append=max_append,
+        max_inflight=1 << 20,
     )
 
 

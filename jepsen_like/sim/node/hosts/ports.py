@@ -1,6 +1,7 @@
 """The ports and options with which the production server runs on a simulated host under faults."""
 
 from collections.abc import Callable
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -115,7 +116,7 @@ def retention(policy: Snapshotting) -> Retention:
     return Retention(
         entries=policy.entries,
         keep_entries=policy.keep,
-        age=policy.age,
+        age=timedelta(microseconds=policy.age),
         most_bytes=policy.most << 10,
         event_bytes=policy.events,
     )

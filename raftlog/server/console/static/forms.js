@@ -18,7 +18,7 @@ export function control(field, initial) {
   } else if (field.kind === "json" || field.kind === "bytes" || /[\r\n]/.test(initial ?? "")) {
     input = make("textarea", { ...plain, rows: Math.min(Math.max(initial?.split("\n").length ?? 0, 2), 12), placeholder: field.example });
   } else {
-    input = make("input", { ...plain, required: field.kind === "number" && !mayBeEmpty });
+    input = make("input", { ...plain, required: ["number", "duration"].includes(field.kind) && !mayBeEmpty });
   }
   if (initial !== undefined) input.value = initial;
   else if (field.example && !mayBeEmpty) input.value = field.example;

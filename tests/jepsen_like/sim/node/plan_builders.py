@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from datetime import timedelta
 
 from msgspec.structs import replace
 
@@ -40,7 +41,7 @@ def plan(
         span=span,
         voters=voters,
         learners=learners,
-        settings=Settings(election_timeout=300_000, heartbeat=50_000),
+        settings=Settings(election_timeout=timedelta(milliseconds=300), heartbeat=timedelta(milliseconds=50)),
         weather=NetworkConditions(delay=(100, 400)),
         sync=sync,
         segment=32 << 10,
@@ -65,7 +66,9 @@ def deposed_leader_plan(*, shards: int = 0) -> Plan:
     journals = AddGroup(at=1, name="journals", machine="journals", replicas=3, shards=shards)
     return replace(
         plan(journals, *cuts, span=4_500_000),
-        settings=Settings(election_timeout=400_000, heartbeat=100_000),
+        settings=Settings(
+            election_timeout=timedelta(milliseconds=400), heartbeat=timedelta(milliseconds=100)
+        ),
         resets="crashes and cuts",
         workload=Workload(clients=2, rate=1.0, keys=6, watchers=1),
         placement=Placing(),

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from datetime import timedelta
 from pathlib import Path
 
 from raftlog.admin import Operator, SnapshotProgress
@@ -21,7 +22,7 @@ from tests.support.cluster import Host, SimulatedCluster, add
 from tests.support.scenarios import simulated
 from tests.support.tally import Tally
 
-NO_SNAPSHOTS = Retention(entries=1 << 40, bytes=1 << 50, age=1 << 60)
+NO_SNAPSHOTS = Retention(entries=1 << 40, bytes=1 << 50, age=timedelta(days=1_000_000))
 
 
 class SimNodes(Operator):

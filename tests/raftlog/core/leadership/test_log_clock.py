@@ -1,5 +1,7 @@
 """Log time, the clock that all replicas share: it never falls, whatever the wall clocks of the leaders show."""
 
+from datetime import timedelta
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -64,7 +66,7 @@ def elect_n1(*wall_ahead: Micros, level: int = LEVEL) -> ScriptedCluster:
     cluster = ScriptedCluster(
         membership([f"voters=n1..n{len(wall_ahead)}"]),
         versions=Versions(level),
-        settings=Settings(heartbeat=300_000, thrifty=False),
+        settings=Settings(heartbeat=timedelta(milliseconds=300), thrifty=False),
     )
     set_clocks(cluster, *wall_ahead)
     cluster.tick(N1)

@@ -1,6 +1,7 @@
 """Elections that golden scripts cannot test: the spread of election timeouts, split votes with real latencies, and own
 votes."""
 
+from datetime import timedelta
 from random import Random
 
 import pytest
@@ -138,7 +139,7 @@ def _has_own_vote(raft: Raft) -> bool:
 
 def test_inconsistent_settings_are_refused() -> None:
     with pytest.raises(ValueError, match="heartbeat"):
-        Settings(heartbeat=400_000)
+        Settings(heartbeat=timedelta(milliseconds=400))
     with pytest.raises(ValueError, match="nest"):
         Settings(max_append=2, max_inflight=1)
 

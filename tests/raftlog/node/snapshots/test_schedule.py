@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterable, Iterator
+from datetime import timedelta
 from typing import Any
 
 import msgspec
@@ -220,7 +221,7 @@ def first_log_index(host: Host) -> Index:
     return host.node.status().first
 
 
-@single_node_test(retention=Retention(age=20_000_000, keep_age=20_000_000))
+@single_node_test(retention=Retention(age=timedelta(seconds=20), keep_age=timedelta(seconds=20)))
 async def test_idle_log_is_compacted_by_age(world: SimulatedCluster, host: Host) -> None:
     await add(world, 1)
     last = applied_index(host)
@@ -248,7 +249,9 @@ TWO_GROUPS = (META_GROUP, IDLE)
 @pytest.mark.medium
 @single_node_test(
     groups=TWO_GROUPS,
-    retention=Retention(entries=50, age=20_000_000, keep_entries=10, keep_age=20_000_000),
+    retention=Retention(
+        entries=50, age=timedelta(seconds=20), keep_entries=10, keep_age=timedelta(seconds=20)
+    ),
 )
 async def test_idle_group_does_not_pin_segments(world: SimulatedCluster, host: Host) -> None:
     wal = host.node.wal
@@ -279,7 +282,7 @@ async def test_long_log_compacts_idle_groups_early(world: SimulatedCluster, host
 
 
 @pytest.mark.medium
-@single_node_test(retention=Retention(entries=50, keep_entries=1000, keep_age=60_000_000))
+@single_node_test(retention=Retention(entries=50, keep_entries=1000, keep_age=timedelta(minutes=1)))
 async def test_recent_entries_are_kept_for_followers(world: SimulatedCluster, host: Host) -> None:
     await add(world, 120)
     await asyncio.sleep(1)
@@ -297,7 +300,13 @@ async def test_recent_entries_are_kept_for_followers(world: SimulatedCluster, ho
 @pytest.mark.parametrize("field", ["keep_age", "keep_entries", "keep_bytes"])
 def test_negative_retention_is_refused(field: str) -> None:
     with pytest.raises(ValueError, match="positive"):
-        Retention(**{field: -1})
+        Retention(**{field: timedelta(seconds=-1) if field == "keep_age" else -1})
+
+
+@pytest.mark.parametrize("field", ["age", "keep_age"])
+def test_an_age_needs_a_unit(field: str) -> None:
+    with pytest.raises(TypeError, match="pass a timedelta"):
+        Retention(**{field: 3600})
 
 
 class Mistyped(Tally):

@@ -1,6 +1,7 @@
 """A replay reproduces what was acknowledged, or the node does not serve."""
 
 import asyncio
+from datetime import timedelta
 from random import Random
 
 import pytest
@@ -116,7 +117,7 @@ async def test_an_accepted_difference_is_served_and_stays_accepted(world):
     assert any("replay differs" in line for line in world.log[logged:]), "the others must reproduce it"
 
 
-@cluster_test(machine=Till, groups=(META_GROUP, GroupId(1)), retention=Retention(age=1_000_000))
+@cluster_test(machine=Till, groups=(META_GROUP, GroupId(1)), retention=Retention(age=timedelta(seconds=1)))
 async def test_a_halt_in_one_group_holds_back_its_snapshots_and_the_level_of_all(world):
     await asyncio.sleep(5)
     await run(world, (Till.sell, 10), group=GroupId(1))
