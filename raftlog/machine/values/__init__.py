@@ -6,6 +6,7 @@
 - `validation`: runs pydantic's validation, before a call enters the log.
 - `limits`: which of pydantic's limits and validators run where.
 - `validator_methods`: the validators that a plain class declares as methods.
+- `durations`: the parameters that count milliseconds, and that callers write with a unit.
 - `object_fields`: the fields of objects, and the data that an object would lose.
 - `unstored`: the rules for attributes that are no fields.
 - `references`: finds the values that the running code can no longer reach.

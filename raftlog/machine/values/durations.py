@@ -136,15 +136,17 @@ def mapper_of(node: shapes.Type, name: str, default: object = None) -> _Mapper |
                 value if (own := by_class.get(type(value))) is None else own(value, convert)
             )
         case shapes.CollectionType():
-            return partial(_map_items, mapper_of(node.item_type, name))
+            item = mapper_of(node.item_type, name)
+            assert item is not None
+            return partial(_map_items, item)
         case shapes.TupleType():
-            return partial(_map_tuple, [mapper_of(item, name) for item in node.item_types])
+            return partial(_map_tuple, [mapper_of(part, name) for part in node.item_types])
         case shapes.DictType():
             return partial(_map_dict, mapper_of(node.key_type, name), mapper_of(node.value_type, name))
         case _:
             assert isinstance(node, OBJECT_TYPES), "only containers and objects have nested types"
             fields = [(each.name, mapper_of(each.type, each.name, each.default)) for each in node.fields]
-            return partial(_map_fields, classes_of(node)[0], [pair for pair in fields if pair[1]])
+            return partial(_map_fields, classes_of(node)[0], [(key, own) for key, own in fields if own])
 
 
 def _map_items(item: _Mapper, value: Any, convert: _Convert) -> Any:
@@ -181,7 +183,7 @@ def _map_fields(cls: type, fields: Sequence[tuple[str, _Mapper]], value: Any, co
     if isinstance(value, dict):
         return value | changes
     if isinstance(value, tuple):
-        return copy.replace(value, **changes)  # type: ignore[type-var]
+        return copy.replace(value, **changes)  # type: ignore[arg-type]
     changed = copy.copy(value)
     for name, new in changes.items():
         object.__setattr__(changed, name, new)  # the class may be frozen
