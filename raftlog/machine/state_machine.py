@@ -85,6 +85,7 @@ class Context:
     __slots__ = (
         "_atomic_machine",
         "_bind",
+        "_check_timer_key",
         "_durations",
         "_outlet",
         "_progress",
@@ -161,6 +162,8 @@ class Context:
         """The instance whose transaction has received this context, while that transaction runs."""
         self._shard: ShardNumbers | None = None
         """The shard whose keys the command may store. None without shards, and below `CHECKS_SHARD_KEYS`."""
+        self._check_timer_key: Callable[[bytes], None] | None = None
+        """Raises TypeError if a timer's call belongs to another shard. Set whenever `_shard` is."""
         self._secret = b""
         """The random bytes that a leader has logged last, from which the sandbox derives its random values."""
         self._requires_secret = False
@@ -334,7 +337,8 @@ class Context:
           until the node restarts, and fails a simulation.
 
         Raises:
-            TypeError: `method` is not a command, the arguments do not match it, or the delay has no unit.
+            TypeError: `method` is not a command, the arguments do not match it, the delay has no unit, or the call's
+                key belongs to another shard.
             RuntimeError: some members still run a release without timers.
 
         Example:
@@ -398,6 +402,8 @@ class Context:
             encode_timer_call(method, args, level, convert),
             None if name is None else stored_name(name),
         )
+        if self._check_timer_key is not None:
+            self._check_timer_key(call)
         change_type = self._change_type(keep_on_error)
         self.timer_changes.append(change_type(self.ordinal, stored, call, due, trusts_clock, self.version))
 

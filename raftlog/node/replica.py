@@ -137,7 +137,7 @@ class Replica:
             deployer=self.deployer,
         )
         self._expiry = SessionExpiry(self.raft, self.proposals.submit)
-        self.timer_schedule = TimerSchedule(self.state, self.proposals, on_event)
+        self.timer_schedule = TimerSchedule(self.state, self.proposals)
         self.reads = ReplicaReads(self.state, self.transfer, self._errors, self.counts, limits.reads)
         self._reads = self.reads.queue
         self.watch_budget = WatchBudget()

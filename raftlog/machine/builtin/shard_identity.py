@@ -14,7 +14,8 @@ from raftlog.core.versions import CHECKS_SHARD_KEYS
 from raftlog.machine.method import command
 from raftlog.machine.protocols import KnowsItsShard
 from raftlog.machine.shard_key import ShardNumbers
-from raftlog.machine.state_kinds import run_hook
+from raftlog.machine.sharding import why_wrong_shard
+from raftlog.machine.state_kinds import run_hook, unwrapped_class
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.typed_machine import Machine, method_name_in
 
@@ -38,6 +39,7 @@ class ShardIdentity(Machine):
     def __init__(self) -> None:
         self.numbers: ShardNumbers | None = None
         self._on_declared: Callable[[int, int, bool, Context], None] | None = None
+        self._class: type[StateMachine] = StateMachine
 
     def attach(self, machine: StateMachine, context: Context) -> None:
         """Serve this instance of the user's state machine, whose commands get this context."""
@@ -46,7 +48,14 @@ class ShardIdentity(Machine):
             if isinstance(machine, KnowsItsShard)
             else None
         )
-        context._shard = self.numbers
+        self._class = unwrapped_class(type(machine))
+        self._restrict(context)
+
+    def _restrict(self, context: Context) -> None:
+        context._shard = numbers = self.numbers
+        context._check_timer_key = (
+            None if numbers is None else partial(_check_timer_key, self._class, numbers)
+        )
 
     @command
     def declare(self, context: Context, shard: int, shards: int, is_child: bool) -> None:
@@ -56,9 +65,10 @@ class ShardIdentity(Machine):
 
     @command
     def record(self, context: Context, shard: int, shards: int) -> None:
-        """Store the shard's numbers, so that all later commands may store only the keys of this shard."""
+        """Store the shard's numbers, so that all later commands may store keys and set timers only for this shard."""
         if context.level >= CHECKS_SHARD_KEYS:
-            self.numbers = context._shard = ShardNumbers(shard, shards)
+            self.numbers = ShardNumbers(shard, shards)
+            self._restrict(context)
 
     def check(self, body: bytes, *, query: bool = False) -> str | None:
         """Reject all calls of clients. The leader's own commands bypass this check."""
@@ -75,6 +85,16 @@ class ShardIdentity(Machine):
     def restore(self, chunks: Iterable[bytes], version: int) -> None:
         for chunk in map(_decode_chunk, chunks):
             self.numbers = ShardNumbers(chunk.shard, chunk.shards)
+
+
+def _check_timer_key(machine: type[StateMachine], numbers: ShardNumbers, call: bytes) -> None:
+    # A timer runs in the shard that has set it, where its call would miss the data of another shard's key.
+    if why_wrong_shard(machine, call, numbers.shard, numbers.shards):
+        raise TypeError(
+            f"a timer for {method_name_in(call)} would run in shard {numbers.shard} of {numbers.shards}, which "
+            "does not have all keys of that call: give the keys the same {tag}, or let a handler make the call "
+            "(`raftlog docs sharding`)"
+        )
 
 
 class _Chunk(msgspec.Struct, frozen=True, array_like=True, tag="shard"):

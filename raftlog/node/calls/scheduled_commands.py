@@ -11,16 +11,13 @@ from raftlog.core.ids import Micros
 from raftlog.core.raft import Raft
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.builtin.sessions import Sessions
-from raftlog.machine.builtin.timer_table import TICK, Timer, command_to_fire
+from raftlog.machine.builtin.timer_table import TICK, command_to_fire
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.sharding import why_wrong_shard
 from raftlog.machine.state_machine import SESSIONS
-from raftlog.machine.typed_machine import method_name_in
 from raftlog.node.calls.proposals import ProposalQueue
 from raftlog.node.conditions import Condition, Problem
 from raftlog.node.state.replica_state import ReplicaState
-from raftlog.transport.peer.connection_log import OnEvent
 
 MAX_TIMERS_PER_ENTRY: Final = 256
 """The max number of timers proposed together, so that clients' commands can run between two such batches."""
@@ -43,8 +40,7 @@ class TimerSchedule:
     leader change after an idle day would delay every timer by a day.
     """
 
-    def __init__(self, state: ReplicaState, proposals: ProposalQueue, on_event: OnEvent) -> None:
-        self._on_event = on_event
+    def __init__(self, state: ReplicaState, proposals: ProposalQueue) -> None:
         self._state = state
         self._context, self._raft, self._applier = state.context, state.raft, state.applier
         self._proposals = proposals
@@ -95,22 +91,8 @@ class TimerSchedule:
             self._context.schedule_full_run_at(self.deadline, now)
             return False
         due = timers.due_by(log_time, MAX_TIMERS_PER_ENTRY)
-        self._report_foreign_keys(due)
         self._propose([command_to_fire(timer) for timer in due] or [TICK])
         return True
-
-    def _report_foreign_keys(self, timers: Sequence[Timer]) -> None:
-        """Log an error if a timer's key is in another shard. Only the keys that a command stores can fail it."""
-        if (listed := self._context.wal.listed.find(self._raft.state.group)) is None or not listed.shards:
-            return
-        for timer in timers:
-            if why_wrong_shard(self._applier.class_versions.newest, timer.call, listed.shard, listed.shards):
-                self._on_event(
-                    f"a timer runs {method_name_in(timer.call)} in {listed.name} with a key of another shard, so calls "
-                    "with that key will not see its changes: set timers only for the command's own keys",
-                    {"level": "error"},
-                )
-                return
 
     @property
     def _state_is_current(self) -> bool:

@@ -14,6 +14,7 @@ from raftlog import (
     Compacted,
     HistoryChanged,
     Level,
+    MachineFault,
     Ok,
     Position,
     SubscriptionRefused,
@@ -231,14 +232,16 @@ async def test_a_subscriber_learns_that_no_replica_had_the_events_in_a_move(worl
 
 
 @cluster_test()
-async def test_a_timer_with_a_key_of_another_shard_is_reported(world):
+async def test_a_timer_with_a_key_of_another_shard_fails_its_command(world):
     await add_placed(world, "carts", Carts, shards=3)
     async with client_of(world, "c") as client:
         await client.call(Carts.add_later, IN_SHARD[0], IN_SHARD[0])
         await until(lambda: client.call(Carts.size, IN_SHARD[0]))
-        assert not any("another shard" in line for line in world.log)
-        await client.call(Carts.add_later, IN_SHARD[0], IN_SHARD[1])
-        await wait_for_log_line(world, "a timer runs add in carts.0 with a key of another shard")
+        with pytest.raises(MachineFault):
+            await client.call(Carts.add_later, IN_SHARD[0], IN_SHARD[1])
+        await wait_for_log_line(world, "a timer for add would run in shard 0 of 3")
+        await asyncio.sleep(5)
+        assert await client.machine("carts.0").call(Carts.size, IN_SHARD[0]) == 1
 
 
 @cluster_test()
