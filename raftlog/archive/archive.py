@@ -316,17 +316,21 @@ class Archive:
         *,
         without: Iterable[str] = (),
         replace: bool = False,
+        accept_torn: bool = False,
     ) -> list[RestoredMachine]:
         """Write all state machines as of a moment to a backup for `raftlog restore`.
 
         The commands whose ids are in `without` are skipped, as if they had never been sent, but later commands keep
-        their versions, tokens and claims. If later results change, `on_note` gets a warning.
+        their versions, tokens and claims. If later results change, `on_note` gets a warning. If the groups of spread
+        topics do not match, so that transactions may be torn, the call raises ArchiveError unless `accept_torn`.
 
         Example:
             archive.write_backup("shop.backup", "before sql:1234.0")
         """
         commands = [self.history.resolve(CommandRef.parse(text)) for text in without]
-        with closing(ConsistentCut(self.history, moment_of(moment), self.open)) as cut:
+        with closing(
+            ConsistentCut(self.history, moment_of(moment), self.open, accept_torn=accept_torn)
+        ) as cut:
             cut.open()
             # Replay each state machine that has commands to skip, from the first such command up to the cut.
             differences = {}

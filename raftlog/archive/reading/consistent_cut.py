@@ -40,8 +40,14 @@ class ConsistentCut:
     """
 
     def __init__(
-        self, history: History, moment: Moment, open_at: Callable[[MachineHistory, Position], Past[Any]]
+        self,
+        history: History,
+        moment: Moment,
+        open_at: Callable[[MachineHistory, Position], Past[Any]],
+        *,
+        accept_torn: bool = False,
     ) -> None:
+        self._accepts_torn = accept_torn
         self._history = history
         self._moment = moment
         self.open_at = open_at
@@ -139,7 +145,7 @@ class ConsistentCut:
         return result
 
     def check_undo(self, groups: Container[GroupId]) -> None:
-        """Warn if commands were taken out of a home or its attached groups, and reject an undo that loses their data.
+        """Report if commands were taken out of a home or its attached groups, and reject an undo that loses their data.
 
         Each log is replayed alone, so an attached group still follows a decision that was taken out of its home.
         """
@@ -160,9 +166,7 @@ class ConsistentCut:
                         f"without these commands, {min(lost)} would be empty, because {shard_name(name, state.number)} "
                         "has its own log, which cannot follow the change: restore a moment before the commands"
                     )
-            self._history.warn_once(
-                uncut_warning(f"commands are undone in one log of {name}, and not in its others")
-            )
+            self._report_torn(f"commands are undone in one log of {name}, and not in its others")
 
     def announce_undo(self, groups: Container[GroupId]) -> None:
         """Tell the state machines that commands were taken out of these groups (`Machine.after_undo`)."""
@@ -334,15 +338,11 @@ class ConsistentCut:
             for state in states:
                 name, dangling = shard_name(home.history.name, state.number), state.match(home).dangling
                 if not state.is_listed:
-                    warn(
-                        uncut_warning(
-                            f"{name} is in use, but was not added yet by the first state machine's log"
-                        )
+                    self._report_torn(
+                        f"{name} is in use, but was not added yet by the first state machine's log"
                     )
                 elif not state.is_consistent(home):
-                    warn(
-                        uncut_warning(f"the archive has no state of {name} that matches {home.history.name}")
-                    )
+                    self._report_torn(f"the archive has no state of {name} that matches {home.history.name}")
                 elif dangling:
                     more = f", and {len(dangling) - 1:,} more" if len(dangling) > 1 else ""
                     warn(
@@ -353,6 +353,11 @@ class ConsistentCut:
                 warn(
                     f"{listed.name} begins empty, so the restored cluster discards the data of its attached groups"
                 )
+
+    def _report_torn(self, cause: str) -> None:
+        if not self._accepts_torn:
+            raise ArchiveError(f"{uncut_warning(cause)}. Restore an earlier moment, or add --accept-torn")
+        self._history.warn_once(uncut_warning(cause))
 
     def _replaced_anchor(self) -> list[GroupId]:
         """Return the group of the moment's command if it is a parent that was sealed before that command."""

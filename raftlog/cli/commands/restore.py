@@ -113,6 +113,11 @@ def _parse_shards(context: click.Context, parameter: click.Parameter, texts: Seq
     "--at", type=MOMENT, help='For an archive: a time, "before sql:1234.0", "after ..." or "latest".'
 )
 @without_option
+@click.option(
+    "--accept-torn",
+    is_flag=True,
+    help="For an archive: restore spread topics even if transactions may be torn.",
+)
 @click.option("--to", type=FILE, help="For an archive: write a backup file instead of nodes.")
 @dry_run_option
 @reading_options
@@ -463,7 +468,13 @@ async def _restore(
 
 
 def _write_moment(
-    place: str, file: Path, moment: Moment, without: Sequence[CommandRef], **options: Any
+    place: str,
+    file: Path,
+    moment: Moment,
+    without: Sequence[CommandRef],
+    *,
+    accept_torn: bool,
+    **options: Any,
 ) -> list[RestoredMachine]:
     """Write the archive's state at `moment` to the backup `file`, and return the restored state machines.
 
@@ -471,7 +482,7 @@ def _write_moment(
     """
     scratch = file.parent if file.parent.is_dir() else None
     with open_archive(place, scratch=scratch, **options) as (archive, _):
-        return archive.write_backup(file, moment, without=map(str, without))
+        return archive.write_backup(file, moment, without=map(str, without), accept_torn=accept_torn)
 
 
 def _machines_json(machines: Sequence[RestoredMachine]) -> object:

@@ -162,7 +162,7 @@ class _Checker:
     ) -> None:
         file = self._folder / "restored.backup"
         try:
-            archive.write_backup(file, moment, without=without, replace=True)
+            archive.write_backup(file, moment, without=without, replace=True, accept_torn=True)
         except NotArchived:
             if may_be_absent:
                 return  # another state machine lacks the moment

@@ -46,7 +46,10 @@ def case(recorded, tmp_path):
     archive = Archive(place, on_note=notes.append)
 
     def restore(moment, *, is_cut=True, **options):
-        archive.write_backup(file, moment, replace=True, **options)
+        if not is_cut:
+            with pytest.raises(ArchiveError, match=r"no consistent cut.*--accept-torn"):
+                archive.write_backup(file, moment, replace=True, **options)
+        archive.write_backup(file, moment, replace=True, accept_torn=not is_cut, **options)
         assert any("no consistent cut" in note for note in notes) != is_cut, notes
         return run(copied_in(file, first, is_cut=is_cut), seed=1)
 
