@@ -168,7 +168,11 @@ def backup_from_archive(world: World, record: ArchiveRecord, moment: Micros) -> 
 
     async def write() -> None:
         await asyncio.to_thread(
-            open_final_archive(world, record).write_backup, file, Moment(EPOCH + moment), replace=True
+            open_final_archive(world, record).write_backup,
+            file,
+            Moment(EPOCH + moment),
+            replace=True,
+            accept_torn=True,  # the restored cluster is checked
         )
 
     _run_in_real_time(write(), "K6" if world.plan.has_spread_topics else "G19")
@@ -233,6 +237,7 @@ async def _salvage(world: World, hosts: Sequence[Host], file: Path) -> None:
                 load_machine=load,
                 clock=survivors[0].clock,
                 others=dict(others),
+                checked=False,  # the simulator compares the whole state
             )
         finally:
             for disk in disks.values():

@@ -199,6 +199,7 @@ async def salvage(
     others: Mapping[Path, OfflineNode] | None = None,
     earlier: EarlierBackup | None = None,
     accept_loss: Collection[str] = (),
+    checked: bool = True,
     replace: bool = False,
     runtime: Mapping[str, str] | None = None,
     on_entry: Callable[[Index], None] = lambda index: None,
@@ -213,7 +214,7 @@ async def salvage(
     this process is killed, the next salvage to the same name removes that scratch directory.
 
     The backup has the groups that the rebuilt group 0 lists. A group of which nothing has survived starts empty,
-    but a placed group only if `accept_loss` names it. A child that has not reached the survivors is built from its
+    but only if `accept_loss` names it. A child that has not reached the survivors is built from its
     parent.
 
     Args:
@@ -224,24 +225,34 @@ async def salvage(
         load_machine: loads the class of a listed group.
         others: further surviving nodes, by directory. Each group is taken from the most up-to-date node.
         earlier: provides the placed groups of which the survivors have no more than this backup.
-        accept_loss: the names of placed state machines or shards that may be outdated or missing.
+        accept_loss: the names of state machines or shards that may be outdated or missing.
+        checked: fail if the replay differs from what was acknowledged, or may differ because the code or its
+            surroundings have changed. Otherwise only warn.
         clock: generates the snapshot ids and dates the backup.
         replace: overwrite the file if it exists.
         runtime: the versions of raftlog and Python, with which changed surroundings can be named.
         on_entry: called with the index of each applied entry.
-        on_warning: called if a command now has another outcome than the node has recorded, if a replay cannot be
-            verified, and for each state machine whose attached groups may not match it.
+        on_warning: called if the node has no records that verify the replay, and for each state machine whose
+            attached groups may not match it.
         failpoints: this process's failpoints.
 
     Raises:
-        CannotSalvage: a group lacks the snapshot that its log starts from, a placed group is outdated or missing, or
-            the state machine does not match.
+        CannotSalvage: a group lacks the snapshot that its log starts from, a group is outdated or missing, the
+            state machine does not match, or the replay differs.
         CannotWrite: the file cannot be written.
         DiskError: the scratch directory cannot be written.
     """
     survivors = {directory: offline, **(others or {})}
     best = best_survivors(survivors)
     header = Header(cluster=offline.cluster, taken_at=clock.wall(), release=__version__, groups=tuple(best))
+
+    def on_difference(text: str) -> None:
+        if checked:
+            raise CannotSalvage(
+                f"{text}. Salvage with the node's code, Python, libraries, data files and environment, or take the "
+                "state that this replay produces with --unchecked"
+            )
+        on_warning(text)
 
     async def write(
         source: Path, group: OfflineGroup, make: Callable[[], StateMachine], child: ListedGroup | None = None
@@ -263,7 +274,7 @@ async def salvage(
             with closing(replay):
                 try:
                     keeps_keys = child is not None or group.group != META_GROUP
-                    _replay(source, group, replay, on_entry, on_warning, keeps_keys=keeps_keys)
+                    _replay(source, group, replay, on_entry, on_warning, on_difference, keeps_keys=keeps_keys)
                     head, pieces = final_state(replay, child)
                     if head.group == META_GROUP:
                         writer.restart(_with_groups(header, head.groups or NO_GROUPS))
@@ -293,7 +304,7 @@ async def salvage(
                 return head, lambda: without_table_files(foreign.pieces())
         applier = replay.applier
         for loss in replay.losses:
-            on_warning(f"group {applier.group}: {loss}")
+            on_difference(f"group {applier.group}: {loss}")
         if child is not None:
             try:
                 turn_into_child(applier, listed, child.id)
@@ -319,8 +330,8 @@ async def salvage(
             entry.id: Coverage.MISSING
             for entry in listed.groups
             if entry.placement is None
-            and entry.id in best
-            and not (listed.topology.is_parent(entry.id) or _has_keys(*best[entry.id]))
+            and not listed.topology.is_parent(entry.id)
+            and not (entry.id in best and best[entry.id][1].last != NOTHING and _has_keys(*best[entry.id]))
         }
         from_earlier = set() if earlier is None else earlier.groups_ahead(survivors)
         if earlier is not None:
@@ -356,7 +367,7 @@ async def salvage(
             elif (parent := _substitute_parent(best, listed, group)) is not None:
                 await write(*parent, make, listed_group)
             else:
-                await write(*best.get(group, empty_group), make)
+                await write(*best[group], make)
         writer.commit()
     for warning in uncut_warnings(listed):
         on_warning(warning)
@@ -388,10 +399,11 @@ def _replay(
     replay: LogReplay,
     on_entry: Callable[[Index], None],
     on_warning: Callable[[str], None],
+    on_difference: Callable[[str], None],
     *,
     keeps_keys: bool,
 ) -> None:
-    """Rebuild a group's state up to its last entry, and warn of whatever differs or cannot be verified.
+    """Rebuild a group's state up to its last entry, and report whatever differs or cannot be verified.
 
     With `keeps_keys`, the replay ends before a sealed group releases its state.
     """
@@ -417,9 +429,8 @@ def _replay(
         nonlocal expected, differs
         expected, differs, replay.checks_digests_after = None, True, UNCHECKED
         cause = replay.why_standing_in if replay.has_stood_in else replay.changed_surroundings()
-        on_warning(
-            f"{REPLAY_DIFFERS_TEXT}, so the backup has another state: {difference}{f' ({cause})' if cause else ''}. "
-            "Salvage again with the node's code, Python, libraries, data files and environment"
+        on_difference(
+            f"{REPLAY_DIFFERS_TEXT}, so the backup has another state: {difference}{f' ({cause})' if cause else ''}"
         )
 
     stretches = offline.log.stretches(first, offline.last.index)
@@ -449,7 +460,7 @@ def _replay(
             f"{replay.applied} is applied, {offline.last} is the last entry"
         )
     for doubt in () if differs else replay.doubts:
-        on_warning(f"group {offline.group} may have had another state: {doubt}")
+        on_difference(f"group {offline.group} may have had another state: {doubt}")
 
 
 def _releases_state(entry: Entry) -> bool:

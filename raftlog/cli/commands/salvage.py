@@ -88,7 +88,10 @@ _LOSSES = {
     "--accept-loss",
     metavar="NAME",
     multiple=True,
-    help="Let this placed state machine or shard begin empty if it is missing, or from an outdated replica.",
+    help="Let this state machine or shard begin empty if it is missing, or from an outdated replica.",
+)
+@click.option(
+    "--unchecked", is_flag=True, help="Continue even if the replay may differ from what was acknowledged."
 )
 @tls_options
 @json_option
@@ -103,6 +106,7 @@ def command(
     others: tuple[Path, ...],
     backup: Path | None,
     accept_loss: tuple[str, ...],
+    unchecked: bool,
 ) -> None:
     """Show what the stopped node in DIR holds and, with --to, write a backup of it for `raftlog restore`.
 
@@ -110,7 +114,7 @@ def command(
     Check every survivor, and choose the one whose last entry has the highest term and then the highest index. With
     several state machines, the best survivor may differ for each, so name the other survivors with --with.
     A state machine whose removal is in the log is left out, even if the removal was not committed. No backup is
-    written while a placed state machine or a shard is missing.
+    written while a state machine or a shard is missing, or if the replay differs from what was acknowledged.
 
     No backup is written while a member of the cluster responds, or while something unidentified listens at its
     address. If the cluster uses TLS, pass the TLS flags for this check.
@@ -138,6 +142,7 @@ def command(
             accept_loss,
             replace=replace,
             damaged=damaged,
+            checked=not unchecked,
         )
     )
     lines = [line for survivor in survivors.values() for line in _survivor_lines(survivor)]
@@ -169,6 +174,7 @@ async def _salvage(
     *,
     replace: bool,
     damaged: bool,
+    checked: bool,
 ) -> tuple[Survivors, tuple[Manifest, ...]]:
     """Read the survivors' directories, and write the backup if `file` is given.
 
@@ -192,7 +198,9 @@ async def _salvage(
         await _require_members_stopped(survivors, tls)
         if not damaged and (failed := _damage_error(survivors)) is not None:
             raise failed
-        return survivors, await _write_backup(survivors, file, flags, earlier, accept_loss, replace=replace)
+        return survivors, await _write_backup(
+            survivors, file, flags, earlier, accept_loss, replace=replace, checked=checked
+        )
 
 
 async def _require_members_stopped(survivors: Survivors, tls: TlsFiles | None) -> None:
@@ -246,6 +254,7 @@ async def _write_backup(
     accept_loss: Sequence[str],
     *,
     replace: bool,
+    checked: bool,
 ) -> tuple[Manifest, ...]:
     (directory, offline), *others = survivors.items()
     machine_class = find_machine(flags[0])
@@ -268,6 +277,7 @@ async def _write_backup(
                 others=dict(others),
                 earlier=earlier,
                 accept_loss=[name.lower() for name in accept_loss],
+                checked=checked,
                 clock=SystemClock(),
                 replace=replace,
                 runtime=runtime(),
@@ -302,11 +312,7 @@ def _survivor_lines(offline: OfflineNode) -> Iterator[str]:
         if uncertain := group.last.index - group.committed:
             yield f"  committed up to {group.committed} at least; it is unknown whether the {uncertain} after it were"
         if group.last == NOTHING:
-            yield (
-                "  NO ENTRIES"
-                if offline.listed.placement_of(group.group)
-                else "  NO ENTRIES: it would begin empty"
-            )
+            yield "  NO ENTRIES"
         if group.why_unusable:
             yield f"  NO STATE: {group.why_unusable}"
     for damage in offline.damage:

@@ -83,7 +83,9 @@ async def test_each_machine_is_salvaged_from_the_survivor_that_has_most_of_it(tm
 
     salvage = "salvage", node, "--with", other, "--to", file, *FIRST
     assert "--machine unborn=module:Class names its class" in (await run(*salvage)).err
-    done = await run(*salvage, "--machine", "unborn=tests.integration.groups.machines:Notes")
+    salvage += "--machine", "unborn=tests.integration.groups.machines:Notes"
+    assert "give up the data with --accept-loss unborn" in (await run(*salvage)).err
+    done = await run(*salvage, "--accept-loss", "unborn")
     assert f"{other} has most of group 2 (notes)" in done.out, done
     assert "group 3 (unborn): last entry 0 of term 0, of unknown time\n  NO ENTRIES" in done.out
     groups = json.loads((await run("backup", "verify", file, "--json")).out)["groups"]

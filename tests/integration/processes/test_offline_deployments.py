@@ -213,6 +213,8 @@ def test_a_salvage_replays_each_stretch_under_its_own_code(history, tmp_path) ->
     )
     shutil.rmtree(directory / "code")
     done = run(history / "rate-100", *salvage)
+    assert (done.returncode, "--unchecked" in done.stderr, total_in(tmp_path / "b")) == (1, True, TOTALS[-1])
+    done = run(history / "rate-100", *salvage, "--unchecked")
     assert (done.returncode, "the backup has another state" in done.stderr) == (0, True), done
     assert "its sources were not found" in done.stderr
 

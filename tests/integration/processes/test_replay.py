@@ -11,7 +11,7 @@ import pytest
 
 from raftlog import Client
 from raftlog.admin.backup.offline_node import read_offline_node
-from raftlog.admin.backup.salvage import salvage
+from raftlog.admin.backup.salvage import CannotSalvage, salvage
 from raftlog.admin.local_cluster import ClusterFailed, LocalCluster
 from raftlog.server.build_info import surroundings
 from raftlog.storage import LocalDisk
@@ -139,22 +139,36 @@ async def test_a_change_that_comes_with_a_new_class_is_noticed(tmp_path, till, m
         assert await call(cluster, till.read) == 21
 
 
-async def test_a_salvage_in_other_surroundings_warns(tmp_path, till, monkeypatch):
+async def test_a_salvage_in_other_surroundings_is_rejected(tmp_path, till, monkeypatch):
     async with LocalCluster(tmp_path / "c", nodes=1, machine="changing_till:Till") as cluster:
         await cluster.until_serving(seconds=SECONDS)
         await call(cluster, till.sell, 10)
         (node,) = cluster.members
         cluster.kill(node, signal.SIGKILL)  # so that the salvage has a command to replay
         await cluster.gone(node)
-    for rate, count in (("2", 0), ("3", 1)):
+
+    async def salvage_at(rate, **options):
         monkeypatch.setenv("TILL_RATE", rate)
         disk, warnings = LocalDisk(source := tmp_path / "c" / "n1", read_only=True), []
         offline = await read_offline_node(disk)
         await disk.close()
         await salvage(
-            source, offline, tmp_path / rate, machine=till, clock=SystemClock(), on_warning=warnings.append
+            source,
+            offline,
+            tmp_path / rate,
+            machine=till,
+            clock=SystemClock(),
+            on_warning=warnings.append,
+            **options,
         )
-        assert ["(Till.sell) now writes another value" in text for text in warnings] == [True] * count
+        return warnings
+
+    assert await salvage_at("2") == []
+    with pytest.raises(CannotSalvage, match=r"now writes another value.*--unchecked"):
+        await salvage_at("3")
+    assert not (tmp_path / "3").exists()
+    [warning] = await salvage_at("3", checked=False)
+    assert "(Till.sell) now writes another value" in warning
 
 
 async def test_a_change_that_moves_keys_is_noticed(tmp_path, till, monkeypatch):
