@@ -24,7 +24,7 @@ from raftlog.machine.json_form import (
 from raftlog.machine.method import Method
 from raftlog.machine.older_json import result_form as result_form
 
-_NAMED_WORD = re.compile(r"(?P<name>[^\W\d][\w-]*)(?P<is_json>:?)=(?P<value>.*)", re.DOTALL)
+_NAMED_WORD = re.compile(r"(?P<name>[^\W\d][^:=\s]*)(?P<is_json>:?)=(?P<value>.*)", re.DOTALL)
 
 
 @cache
@@ -65,6 +65,9 @@ def read_words(method: Method[..., ..., Any], words: Sequence[bytes]) -> tuple[A
     for word in (word.decode(errors="surrogateescape") for word in words):
         match = _NAMED_WORD.fullmatch(word)
         name = match["name"].replace("-", "_") if match else ""
+        name = (
+            name if name.isidentifier() else ""
+        )  # unlike `\w`, this accepts the vowel signs of many scripts
         if match and name in form.members:
             if name in named:
                 raise BadJson("given twice", name)

@@ -76,6 +76,12 @@ def _collision(machine: type[Machine], owner: type, name: str, *, is_in_body: bo
         if name.startswith("_") or name == "checked_from" or hasattr(member, "__get__"):
             return _TAKEN
         return f"{_TAKEN}, or annotate it as ClassVar if it is that setting" if is_state else None
+    for base in machine.__mro__:
+        if base.__module__.startswith("statemachines.") and name in _ready_made_state(base):
+            # A subclass may repeat an annotation, to give the attribute another default.
+            is_repeated = is_state and annotations_of(owner)[name] == annotations_of(base).get(name)
+            if (is_state and not is_repeated) or inspect.isfunction(_function_of(member)):
+                return f"has the name of an attribute in which {base.__name__} keeps its state: rename it"
     if name in vars(FormerMembers):  # raftlog calls these only if the class body defines them
         is_called = is_in_body and name in _methods(machine)
         return "has the name of a method that raftlog calls: rename it" if is_called else None
@@ -159,6 +165,16 @@ def _attributes(machine: type[Machine]) -> frozenset[str]:
     """Return the names of the attributes that raftlog's own base classes declare."""
     bases = (base for base in machine.__mro__ if base.__module__.startswith("raftlog."))
     return frozenset(name for base in bases for name in annotations_of(base))
+
+
+@cache
+def _ready_made_state(base: type) -> frozenset[str]:
+    """Return the names of the attributes that a ready-made class adds to its instances."""
+    if not issubclass(base, Machine) or inspect.isabstract(base):
+        return frozenset()
+    inherited = (name for other in base.__mro__[1:] for name in annotations_of(other))
+    annotated = (name for name in annotations_of(base) if _is_state(base, name))
+    return frozenset((*annotated, *vars(base()))).difference(inherited)
 
 
 def _function_of(member: Any) -> Any:

@@ -24,6 +24,7 @@ from raftlog.core.versions import (
     KEEPS_DATES,
     KEEPS_EFFECTS,
     KEEPS_TIME,
+    KEEPS_VALUES,
     KNOWS_CALLERS,
     LEVEL,
     REQUIRES_UNITS,
@@ -41,6 +42,7 @@ from raftlog.machine.timer_requests import (
     encode_timer_call,
     microseconds_of_date,
     microseconds_of_delay,
+    reject_ambiguous_options,
     stored_name,
 )
 from raftlog.machine.undo import Undo
@@ -396,6 +398,9 @@ class Context:
             raise RuntimeError(
                 f"timers need feature level {HAS_TIMERS}, and the cluster is at {self.level}: upgrade all its members"
             )
+        if self.level >= KEEPS_VALUES:
+            options = {"name": name is not None, "trust_clock": trusts_clock, "keep_on_error": keep_on_error}
+            reject_ambiguous_options(method, len(args), options)
         convert = self._to_milliseconds if self.level >= REQUIRES_UNITS else None
         level = self.level if self._outlet is None else min(self.level, self._outlet.max_level)
         call, stored = (

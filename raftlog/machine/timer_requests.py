@@ -1,7 +1,7 @@
 """`TimerChange`, a command's request to set or cancel a timer, and the validation of its arguments for `Context`."""
 
 import hashlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from types import MethodType
 from typing import Any, Final
@@ -130,6 +130,17 @@ def encode_timer_call(
     except ValueError as error:  # fail now, in the command that made the mistake
         raise TypeError(call.explain_mismatch(None, error)) from None
     return body
+
+
+def reject_ambiguous_options(method: object, passed: int, options: Mapping[str, bool]) -> None:
+    """Raise TypeError if a given option of a timer could be meant for a parameter that the `passed` arguments omit."""
+    call: Any = getattr(_as_declared(method), "call", None)
+    for name in () if call is None else call.names[passed:]:
+        if options.get(name):
+            raise TypeError(
+                f"{name}= is an option of the timer, but {call.where} has a parameter '{name}' too: pass that "
+                "argument by position"
+            )
 
 
 def _as_declared(method: object) -> object:

@@ -12,6 +12,7 @@ from raftlog import Kind, Machine, Method, Result, check_machine
 from raftlog.core.ids import Micros
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.calls import is_query
+from raftlog.machine.errors import sent_values
 from tests.support.logs import Log, sessionless
 
 Draw = Callable[[Random], tuple[str, tuple[Any, ...]]]
@@ -79,6 +80,6 @@ def _answer(method: Method[..., ..., Any], result: Result) -> object:
     """What the machine answers or refuses, in the same form."""
     if result.kind is Kind.ERROR:
         error = method.call.decode_error(result.body)
-        return type(error).__name__, error.values
+        return type(error).__name__, sent_values(error)
     assert result.kind is Kind.OK, f"{method} ended as {result.kind.name}"
     return method.call.decode_result(result.body)

@@ -7,6 +7,7 @@ import pytest
 from raftlog import Kind, Machine, MachineError, Method, check_machine, encode_call
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.calls import is_query
+from raftlog.machine.errors import sent_values
 from statemachines import bank, lists, sets
 from statemachines.bank import AlreadyOpen, Bank, NoSuchAccount, Overdrawn, SameAccount, TooMuchMoney
 from statemachines.counter import MOST, Counter, OutOfRange
@@ -94,9 +95,9 @@ def test_calls_have_the_documented_answers(machine: type[Machine], expected_answ
         try:
             answer = getattr(instance, method.name)(*arguments)
         except MachineError as error:
-            answer = type(error), error.values
+            answer = type(error), sent_values(error)
         if isinstance(expected, MachineError):
-            expected = type(expected), expected.values
+            expected = type(expected), sent_values(expected)
         assert answer == expected, f"{method.name}{arguments}"
     calls = [(is_query(method), encode_call(method, *arguments)) for method, arguments, _ in expected_answers]
     queries = [body for reads, body in calls if reads]

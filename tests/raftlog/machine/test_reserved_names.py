@@ -25,6 +25,7 @@ from raftlog.machine.result import Kind, Result
 from raftlog.server.machine_loader import SHORT_NAMES, load_machine
 from statemachines.kv import KeyValue
 from statemachines.lists import Lists
+from statemachines.lock import Locks
 
 COMMAND = "    @command\n    def add(self) -> int: return 1\n"
 QUERY = "    @query\n    def read(self) -> int: return 1\n"
@@ -41,7 +42,7 @@ def passing_on(function):
 def shop(members, *, bases="Machine", methods=COMMAND + QUERY, before=""):
     names = {each.__name__: each for each in (Context, Kind, Machine, Result, command, query, passing_on)}
     names |= {"__name__": __name__, "override": override, "ClassVar": ClassVar}
-    names |= {"SqlMachine": SqlMachine, "KeyValue": KeyValue, "Lists": Lists}
+    names |= {"SqlMachine": SqlMachine, "KeyValue": KeyValue, "Lists": Lists, "Locks": Locks}
     body = "".join(f"    {line}\n" for line in members.splitlines())
     exec(f"{before}\nclass Shop({bases}):\n{methods}{body}", names)  # noqa: S102
     return names["Shop"]
@@ -129,6 +130,9 @@ def test_a_member_that_replaces_one_of_ours_is_rejected(name, members, bases):
         ("SqlMachine", "def db(self): ...", "Shop.db has"),
         ("SqlMachine", "def _open_database(self, path): ...", "Shop._open_database has"),
         ("KeyValue", "def _remove(self, item): ...", "Shop._remove has"),
+        ("KeyValue", "_version: int = 0", "Shop._version has"),
+        ("KeyValue", "def _keys(self): ...", "Shop._keys has"),
+        ("Locks", "sessions: dict[int, str]", "Shop.sessions has"),
         ("KeyValue, Lists", "", "as in `txn = Lists.txn`"),
     ],
 )

@@ -59,3 +59,15 @@ def test_older_entries_keep_their_microseconds_and_their_errors():
 def test_check_machine_finds_a_bare_number():
     with pytest.raises(AssertionError, match="bare number 600"):
         check_machine(Alarm)
+
+
+def test_an_option_of_a_timer_is_not_mistaken_for_an_argument():
+    class Guests(Machine):
+        @command
+        def greet(self, name: str = "") -> None: ...
+
+    with pytest.raises(TypeError, match="pass that argument by position"):
+        Context().call_after(timedelta(seconds=1), Guests.greet, name="ada")
+    for context, arguments in ((Context(), ["ada"]), (Context(level=11), [])):
+        context.call_after(timedelta(seconds=1), Guests.greet, *arguments, name="greeting")
+        assert [change.name for change in context.timer_changes] == ["greeting"]

@@ -34,7 +34,8 @@ from tests.support.servers import HERE, member
 
 LISTED = """
     self cls args kwargs context consistency shard token dir help h values name error message type fields applied
-    result id data event key kind prefix position watch events sentence tag _hidden _call _machine _methods größe 名前
+    result id data event key kind prefix position watch events sentence tag _hidden _call _machine _methods
+    größe 名前 नाम
 """
 DEFAULTS = {"key": "", "level": "", "tls": None, "machine": "", "timeout": 60}
 
