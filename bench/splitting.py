@@ -41,6 +41,8 @@ _BATCH = 2_000
 _DEADLINE = 120.0
 _SEALED_SECONDS = 0.4
 """The time after which a waiting call is taken as the sign that a parent is sealed."""
+_ACCEPT_FILL = "--accept-finding=KeyValue.put_many"
+"""The batches that fill the store have keys of several shards, and end before the split."""
 
 
 class Step(msgspec.Struct):
@@ -197,7 +199,7 @@ async def _measure(nodes: RaftlogNodes, machine: str, keys: int, kills: bool, ba
             bar.begin(f"splitting {machine} into {new} shards")
             began, load.waits = time.monotonic(), []
             splitting = tasks.create_task(
-                _run(nodes, "machine", "split", machine, f"--shards={new}", "--yes")
+                _run(nodes, "machine", "split", machine, f"--shards={new}", "--yes", _ACCEPT_FILL)
             )
             killed = await _kill_leaders(nodes, load, machine, splitting) if kills else 0
             await splitting

@@ -42,12 +42,13 @@ def command(invocation: Invocation, machine: str | None, *, yes: bool) -> None:
     In a terminal, the command shows the cluster's warnings and asks first, except with --yes or --json. It ends no
     notice: `raftlog dismiss` does. While a notice is shown, a script must confirm with --yes that it means the loss.
 
-    Exit code 1: a node did not respond, so repeat the command when it does; or there are only notices.
+    Exit code 1: a node did not respond, so repeat the command when it does; or --yes is missing.
     """
     members = invocation.run(find_members)
     notices = dismissible_notices(members.nodes.values())
     # A script that captures the output may still have the terminal as its input, and nobody would see the question.
-    if not (yes or invocation.json) and sys.stdin.isatty() and sys.stderr.isatty():
+    asks = not (yes or invocation.json) and sys.stdin.isatty() and sys.stderr.isatty()
+    if asks:
         for warning in (*cluster_warnings(members.nodes), *members.missing):
             print_note(f"warning: {warning}")
         click.confirm(
@@ -56,25 +57,27 @@ def command(invocation: Invocation, machine: str | None, *, yes: bool) -> None:
             abort=True,
             err=True,
         )
-    elif notices and not yes:
-        raise CommandFailed(
-            "`raftlog accept` discards acknowledged state that differs, and the cluster shows a notice: end the notice "
-            f"with `raftlog dismiss`, or confirm the loss with --yes. Nothing was changed. {notices[0]}"
-        )
 
     async def accept(operator: Operator, _: Sequence[str]) -> tuple[list[Approved], list[str]]:
         return await approve_on_all(members, lambda address: operator.accept_replay(address, machine or ""))
 
-    accepted, missing = invocation.run(accept)
-    problem = "; ".join(missing)
-    if notices and not (accepted or problem):
-        problem = "`raftlog accept` ends no notice: run `raftlog dismiss`"
+    if asks or yes or not notices:
+        accepted, missing = invocation.run(accept)
+    elif any(status.impairments for status in members.nodes.values()):
+        raise CommandFailed(
+            "`raftlog accept` discards acknowledged state that differs, and the cluster shows a notice: end the notice "
+            f"with `raftlog dismiss`, or confirm the loss with --yes. Nothing was changed. {notices[0]}"
+        )
+    else:  # the caller may mean only the notice, so no node gets a request
+        accepted, missing = [], members.missing
     rows = [{"node": each.node, "machine": each.machine, "difference": each.text} for each in accepted]
     lines = [f"{each.node}: accepted that {each.text} ({each.machine})" for each in accepted]
+    if notices:
+        print_note("the notices stay: `raftlog dismiss` ends them")
     invocation.report(
         {"accepted": rows, "missing": missing},
         *(lines or ["no node has a difference to accept"]),
-        failed=CommandFailed(problem) if problem else None,
+        failed=CommandFailed("; ".join(missing)) if missing else None,
     )
 
 

@@ -301,7 +301,8 @@ def test_every_command_against_every_role(tmp_path: Path, monkeypatch: pytest.Mo
         try_all(ONLINE, before)
         prepare(
             "topics follow done",
-            "machine split kv --shards 2 --replicas 1 --yes",
+            "machine split kv --shards 2 --replicas 1 --yes"
+            + "".join(f" --accept-finding KeyValue.{verb}_lease" for verb in ("grant", "renew", "revoke")),
             "machine split done --shards 4 --yes",
         )
         split_halfway()

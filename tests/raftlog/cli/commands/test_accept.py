@@ -88,7 +88,7 @@ def test_ending_a_notice_discards_no_acknowledged_state(tmp_path) -> None:
         node.end()
     with start("", rate=1) as node:
         wait_until(has_notice)
-        assert (run("accept").code, run("accept", "--yes").code, has_notice()) == (1, 1, True)
+        assert (run("accept").code, run("accept", "--yes").code, has_notice()) == (0, 0, True)
         assert run("call", "sell").code == 0
         node.process.kill()
         node.end()
