@@ -22,6 +22,7 @@ import pytest
 
 from raftlog import BlockingClient, Context, MachineError, MachineRefused, Position
 from raftlog.core.versions import LEVEL
+from raftlog.machine.applying.class_check import check_class
 from raftlog.machine.json_calls import arguments_form, error_fields, result_form
 from raftlog.pb import client_pb2 as pb
 from statemachines.counter import Counter
@@ -116,6 +117,7 @@ class Drawn:
         )
         try:
             exec(source, vars(module))  # noqa: S102
+            check_class(module.Generated)
         except MachineRefused as error:
             assert any(re.search(rf"[.'`]{name}\b", str(error)) for name in self.names.values()), error  # noqa: PT017
             return False
