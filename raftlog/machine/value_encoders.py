@@ -6,12 +6,14 @@ so a datetime outside UTC is sent as text.
 
 import datetime as dt
 from collections.abc import Callable, Iterable, Sequence
+from enum import IntEnum
 from functools import partial
 from itertools import chain
 from operator import attrgetter, itemgetter, methodcaller
 from typing import Any, Final
 
 from msgspec import inspect as shapes
+from msgspec import to_builtins
 from msgspec.msgpack import encode
 
 from raftlog.core.versions import KEEPS_VALUES, LEVEL
@@ -39,8 +41,19 @@ from raftlog.machine.values.type_tree import type_tree
 SORTED_LEVEL: Final = KEEPS_VALUES - 1
 """The last feature level that sorts the dicts of a result, and sends its datetimes in UTC."""
 
-type _Probe = Callable[[Sequence[Any]], bool]
-"""Returns whether msgspec would encode one of several values of a type without its offset, or in a varying order."""
+
+class _Work(IntEnum):
+    """What a value needs before msgspec encodes it."""
+
+    NOTHING = 0
+    TEXT = 1
+    """Datetimes must become text, which msgspec can do."""
+    COPY = 2
+    """A set must be sorted, an offset has seconds, or a part has an unexpected class."""
+
+
+type _Probe = Callable[[Sequence[Any]], _Work]
+"""Returns the most work that one of several values of a type needs."""
 
 
 class ResultEncoder:
@@ -95,15 +108,18 @@ def native_encoder(annotation: Any) -> Callable[[Any], bytes]:
     """Return the encoder of a native annotation. msgspec does the work, unless a value needs to be copied first."""
     if has_private_fields(annotation):
         return _encode_copy
-    if (needs_copy := _probe_of(type_tree(annotation))) is None:
+    if (probe := _probe_of(type_tree(annotation))) is None:
         return encode
 
     def encode_value(value: Any) -> bytes:
         try:
-            is_plain = not needs_copy((value,))
-        except TypeError, AttributeError, LookupError:  # the value has another type, which may decode as well
-            is_plain = False
-        return encode(value) if is_plain else _encode_copy(value)
+            if not (work := probe((value,))):
+                return encode(value)
+            if work is _Work.TEXT:
+                return encode(to_builtins(value, builtin_types=(bytes, bytearray)))
+        except TypeError, AttributeError, LookupError:
+            pass  # a dict has objects as keys, or the value has another type, which may decode as well
+        return _encode_copy(value)
 
     return encode_value
 
@@ -124,7 +140,7 @@ def _probe_of(node: shapes.Type) -> _Probe | None:
     """
     node = unwrapped(node)
     if isinstance(node, shapes.DateTimeType):
-        return lambda values: any(map(dt.datetime.utcoffset, values))
+        return _in_datetimes
     probes = [_probe_of(child) for child in children(node)]
     if isinstance(node, shapes.UnionType):
         return partial(_in_union, node, probes) if any(probes) else None
@@ -134,13 +150,19 @@ def _probe_of(node: shapes.Type) -> _Probe | None:
     if not parts and not is_array:
         return None
 
-    def probe_parts(values: Sequence[Any]) -> bool:
+    def probe_parts(values: Sequence[Any]) -> _Work:
         if is_array and not _ARRAYS.issuperset(classes := set(map(type, values))):
             if not all(issubclass(cls, list | tuple) for cls in classes):
-                return True
-        return any(probe(list(select(values))) for select, probe in parts)
+                return _Work.COPY
+        return max([probe(list(select(values))) for select, probe in parts], default=_Work.NOTHING)
 
     return probe_parts
+
+
+def _in_datetimes(values: Sequence[Any]) -> _Work:
+    if not (offsets := set(filter(None, map(dt.datetime.utcoffset, values)))):
+        return _Work.NOTHING
+    return _Work.COPY if any(offset.total_seconds() % 60 for offset in offsets) else _Work.TEXT
 
 
 _ARRAYS: Final = frozenset((list, tuple))
@@ -170,14 +192,15 @@ def _items_named(name: str, dicts: Sequence[Any]) -> Iterable[Any]:
     return (each[name] for each in dicts if name in each)
 
 
-def _in_union(node: shapes.UnionType, probes: Sequence[_Probe | None], values: Sequence[Any]) -> bool:
+def _in_union(node: shapes.UnionType, probes: Sequence[_Probe | None], values: Sequence[Any]) -> _Work:
     by_class: dict[type, list[Any]] = {}
     for value in values:
         if type(value) not in SCALAR_TYPES:
             by_class.setdefault(type(value), []).append(value)
+    work = _Work.NOTHING
     for cls, alike in by_class.items():
         members = zip(node.types, probes, strict=True)
-        fitting = [probe for member, probe in members if issubclass(cls, classes_of(member))]
-        if not fitting or any(probe(alike) for probe in fitting if probe is not None):
-            return True
-    return False
+        if not (fitting := [probe for member, probe in members if issubclass(cls, classes_of(member))]):
+            return _Work.COPY
+        work = max([work, *(probe(alike) for probe in fitting if probe is not None)])
+    return work

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from enum import Enum
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import chain, cycle, repeat
 from typing import Annotated, Any, Final, NamedTuple, Self, get_origin
 from zoneinfo import ZoneInfo
@@ -121,9 +121,19 @@ def own_decoder(annotation: Any, use: Use) -> Callable[[Any], Any] | None:
     fields = (field for node in walk_type(tree) if isinstance(node, OBJECT_TYPES) for field in node.fields)
     has_defaults = any(isinstance(field.default_factory, CallerDefault) for field in fields)
     has_hooks = use.is_result and any(map(_has_hook, walk_type(tree)))
-    if native and not has_defaults and not has_hooks and not has_node(tree, PydanticClass):
+    is_plain = native and not has_defaults and not has_node(tree, PydanticClass)
+    if is_plain and not has_hooks:
         return None
-    return codec_of(tree, use._replace(takes_any_default=not native or use.is_state)).decode
+    decode = codec_of(tree, use._replace(takes_any_default=not native or use.is_state)).decode
+    return partial(_decode_with_hooks, Decoder(annotation).decode, decode) if is_plain else decode
+
+
+def _decode_with_hooks(native: Callable[[Any], Any], own: Callable[[Any], Any], data: Any) -> Any:
+    """Decode with msgspec, unless a post-init hook changes a field again, which `own` undoes."""
+    with suppress(*_ERRORS):
+        if encode(value := native(data)) == bytes(data):
+            return value
+    return own(data)
 
 
 def decoder(annotation: Any, use: Use) -> Callable[[Any], Any]:

@@ -93,6 +93,7 @@ def test_a_value_of_another_type_keeps_its_offsets_and_a_fixed_order():
 def test_an_offset_with_seconds_keeps_the_moment():
     born = dt.datetime(1900, 1, 1, tzinfo=ZoneInfo("Asia/Kolkata"))
     assert arrived(dt.datetime, born) == born
+    assert exact(arrived(list[dt.datetime], [LIMA, born])) == exact([LIMA, born.astimezone(dt.UTC)])
 
 
 class Planned(Event):
