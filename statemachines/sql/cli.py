@@ -35,7 +35,7 @@ from statemachines.cli_arguments import TextCommand, level_option
 from statemachines.sql import Blob, Rows, Sql, SqlError, Statement, Value
 from statemachines.sql.csv_import.importer import CannotImport, import_csv
 from statemachines.sql.csv_output import CsvPrinter
-from statemachines.sql.dump import dump_file, read_script
+from statemachines.sql.dump import CannotDump, dump_file, read_script
 from statemachines.sql.script_runner import ScriptRunner, StatementRejected
 from statemachines.sql.subscribers import INTERNAL_TABLES
 from statemachines.sql.transaction_steps import CHANGE_VERBS
@@ -61,17 +61,17 @@ _EPILOG = """\
 Results: --json prints a list with the `columns`, `rows`, `changes` and `last_id` of each statement. A blob is
 {"base64": ...}. If a statement fails, the list has the earlier results, and the error follows on the next line.
 
---csv prints each result with a header, in UTF-8, and an empty line between results. NULL is an empty cell (or "" if
-it is the only cell), an empty text is "", and a blob is x'00ff'. Text that begins with =, +, -, @, a tab or a
-carriage return gets a leading apostrophe, so that spreadsheets do not run it as a formula. `.import` reads the output
-back, but keeps these apostrophes, reads blobs as text and skips rows of only NULL: use `.dump` for an exact copy.
+--csv prints each result with a header, in UTF-8, and an empty line between results. NULL is an empty cell, but a row
+of only NULL begins with \\N. An empty text is "", a text that looks like a number is quoted, and a blob is x'00ff'.
+Text that a spreadsheet would evaluate, such as =1+1, gets a leading apostrophe, which `.import` removes again. CSV
+has one type for each column, and no infinity: `.dump` also keeps those values, and the schema.
 
 Writes wait for the write lock of an open transaction, and go ahead without the lock after 70 seconds. Consecutive
 writes may be sent in one request. If its response is lost, the shell names these statements: all or none have run.
 
 Scripts may be in UTF-8 or UTF-16, and may have shell commands on lines of their own. Dumps from sqlite3, DB Browser,
 SQLiteStudio, DBeaver, phpLiteAdmin and rqlite work, and so does the SQL that Alembic and Django print. `vacuum` and
-pragmas such as `journal_mode` are skipped with a notice. A dump lacks the rows of an FTS5 table with content='':
+pragmas such as `journal_mode` are skipped with a notice. A dump of an FTS5 table with content='' is rejected:
 use `raftlog backup import` for such a database.
 
 A script stops at its first error, and the command says which statements are done. A dump is usually one transaction,
@@ -84,12 +84,12 @@ Each of these parts of a script runs atomically, and is limited to 1 MB:
 - `pragma foreign_keys = off` to `= on`. Foreign key actions are disabled,
   and references are checked at the end, except those to a dropped table.
 - The whole script, if it drops and recreates a table outside a transaction
-  and before any `pragma foreign_keys`. The referring rows are kept. Any other
-  `drop table` runs actions such as `on delete cascade`.
+  and before any `pragma foreign_keys`. The referring rows are kept.
 - The rest of the script, if a row comes before the row that it references.
 
 CSV files for .import may use commas, semicolons, tabs or bars; a first line `sep=;` sets the separator. A title and
-a footer are skipped. For a file that is not UTF-8 or UTF-16, name the encoding: `.import stock.csv stock cp1252`.
+a footer are skipped, and a row that may be either data or a total is rejected with its line. For a file that is not
+UTF-8 or UTF-16, name the encoding: `.import stock.csv stock cp1252`.
 A new table gets integer, real or boolean columns where that preserves every value, and otherwise text columns:
 
 \b
@@ -320,7 +320,7 @@ class Shell:
                     raise StatementRejected(f"{shlex.join(words)} is not a command: .help lists the commands")
         except SqlError as error:
             raise StatementRejected(error.reason) from error
-        except CannotImport as error:
+        except (CannotImport, CannotDump) as error:
             raise StatementRejected(str(error)) from error
 
     def _list(self, query: str, *parameters: Value, one_line_each: bool = False) -> None:

@@ -3,19 +3,12 @@
 The standard `csv` module is not used, because it writes NULL and an empty text alike.
 """
 
-import math
-import re
 import sys
 from collections.abc import Sequence
 
 from raftlog import printable
-from statemachines.sql import Blob, Rows, Value
-from statemachines.sql.csv_import.cells import MISSING_VALUES
-
-_FORMULA = re.compile(r"[\t\r]|\s*[-=+@\uff0d\uff1d\uff0b\uff20]")
-"""Matches text that a spreadsheet may evaluate. Some programs trim spaces, or accept the full-width signs."""
-_NEEDS_QUOTES = re.compile(r'[",;|\t\r\n]|\A\s|\s\Z|\A\Z')
-"""Matches text that must be quoted. The other separators are included for readers that guess the separator."""
+from statemachines.sql import Rows, Value
+from statemachines.sql.csv_notation import cell_of, needs_apostrophe
 
 
 class CsvPrinter:
@@ -40,19 +33,8 @@ class CsvPrinter:
         output.flush()
 
     def _line(self, row: Sequence[Value]) -> str:
-        return ",".join(map(self._cell, row)) or '""'  # readers would skip a lone NULL as an empty line
-
-    def _cell(self, value: Value) -> str:
-        if value is None:
-            return ""
-        if isinstance(value, Blob):
-            return f"x'{value.data.hex()}'"
-        text = str(value)
-        if not isinstance(value, str) and math.isfinite(value):
-            return text
-        if _FORMULA.match(text):
-            self.escaped += 1
-            text = f"'{text}"
-        elif not _NEEDS_QUOTES.search(text) and text not in MISSING_VALUES:
-            return text
-        return '"' + text.replace('"', '""') + '"'
+        cells = list(map(cell_of, row))
+        self.escaped += sum(isinstance(value, str) and needs_apostrophe(value) for value in row)
+        if not any(cells):  # readers would skip the row as an empty line
+            cells[0] = r"\N"
+        return ",".join(cells)

@@ -6,9 +6,9 @@
 import re
 from collections.abc import Callable
 
+from statemachines.sql import Blob
 from statemachines.sql.csv_import.cells import (
     BOOLEAN_PAIRS,
-    FOOTER_WORDS,
     MAX_NUMBER_LENGTH,
     MISSING_VALUES,
     SHORT_INTEGER,
@@ -19,9 +19,9 @@ from statemachines.sql.csv_import.cells import (
     is_true,
     kind_of,
 )
-from statemachines.sql.csv_import.rows import BadCell, Quoted, UnexpectedText
+from statemachines.sql.csv_import.rows import BadCell, Quoted, Text, UnexpectedText
 
-CellValue = None | int | float | str
+CellValue = None | int | float | str | Blob
 CellReader = Callable[[str], CellValue]
 """A function that converts a cell to its SQL value."""
 
@@ -53,21 +53,21 @@ class Column:
         self._is_text = False
         self._has_bare_text = False
 
-    def add(self, cell: str, line: int, empty_line: int | None = None) -> None:
-        """Record the kind of a non-empty cell. `empty_line` is the line number of the last empty row above the cell.
+    def add(self, cell: str, line: int, may_be_footer: Callable[[], bool]) -> None:
+        """Record the kind of a non-empty cell. `may_be_footer` says whether its row is placed or worded like a footer.
 
         Raises:
             BadCell: the cell looks like a footer, or does not fit the declared type.
         """
-        if self._is_text and (self._has_bare_text or type(cell) is Quoted):
+        if self._is_text and (self._has_bare_text or isinstance(cell, Quoted)):
             return  # nothing is left to learn
         kind = kind_of(str(cell)) if len(cell) <= MAX_NUMBER_LENGTH else CellKind("text")
-        if type(cell) is not Quoted:
+        if not isinstance(cell, Quoted):
             self._has_bare_text |= kind.type == "text"
-        elif kind.type == "missing":
+        elif kind.type == "missing" or (type(cell) is Text and self._keeps_text):
             kind = CellKind("text")
         if kind not in self._kinds:
-            if kind.type == "text" and (empty_line is not None or FOOTER_WORDS.search(cell)):
+            if kind.type == "text" and may_be_footer():
                 self._check_footer(cell, line)
             self._kinds[kind] = line, cell
             self._is_text = "text" in self.types and self._keeps_text
@@ -211,7 +211,7 @@ class Column:
         missing = MISSING_VALUES if self.types and not self._has_bare_text else frozenset([r"\N"])
 
         def read(cell: str) -> CellValue:
-            if type(cell) is Quoted:
+            if isinstance(cell, Quoted):
                 return str(cell) or empty
             return None if not cell or cell.isspace() or cell in missing else cell
 
@@ -234,7 +234,7 @@ class Column:
                     return style.read(cell)
                 case "truth" if has_truths:
                     return int(is_true(cell))
-                case "missing" if type(cell) is not Quoted:
+                case "missing" if not isinstance(cell, Quoted):
                     return None
                 case _:
                     return str(cell)

@@ -7,6 +7,7 @@ import os
 import shutil
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import BinaryIO, NamedTuple
@@ -17,8 +18,9 @@ from rich.console import Console
 from rich.progress import Progress
 
 from raftlog import BlockingCalls, CallUnknown, printable
-from statemachines.sql import Sql, SqlError, Statement, Value, quoted
-from statemachines.sql.csv_import.columns import CellReader, Column
+from statemachines.sql import Blob, Sql, SqlError, Statement, Value, quoted
+from statemachines.sql.csv_import.cells import FOOTER_WORDS
+from statemachines.sql.csv_import.columns import CellReader, CellValue, Column
 from statemachines.sql.csv_import.rows import (
     MAX_ROW_SIZE,
     BadQuote,
@@ -28,7 +30,9 @@ from statemachines.sql.csv_import.rows import (
     Row,
     UnexpectedText,
 )
-from statemachines.sql.csv_import.sheet import Sheet
+from statemachines.sql.csv_import.sheet import MAX_FOOTER_ROWS, Sheet
+from statemachines.sql.csv_import.totals import Totals, is_total_label
+from statemachines.sql.csv_notation import BLOB
 
 __all__ = ["CannotImport", "Imported", "import_csv"]
 
@@ -144,21 +148,26 @@ def _check_file(
 
 def _read_plan(sheet: Sheet, existing: dict[str, tuple[str, str]], progress: BinaryIO) -> _Plan:
     columns = [_column(name, number, existing, sheet) for number, name in enumerate(sheet.names, start=1)]
-    rows, is_all_quoted = 0, True
+    rows, is_all_quoted, totals = 0, not sheet.has_own_notation, Totals()
     table = sheet.rows(progress)
     for row in table:
         if _size(row) > MAX_ROW_SIZE:
             raise CannotImport(f"line {row.line}: the row is larger than {MAX_ROW_SIZE:,} bytes")
+        may_be_footer = partial(_may_be_footer, row, sheet.empty_line)
         try:
             for column, cell in zip(columns, row.cells, strict=True):
                 if cell and not cell.isspace():
-                    column.add(cell, row.line, sheet.empty_line)
+                    column.add(cell, row.line, may_be_footer)
         except UnexpectedText as error:
             if not sheet.is_end_of_table(row, table, error):
                 raise
             break
         rows += 1
         is_all_quoted = is_all_quoted and all(type(cell) is Quoted for cell in row.cells)
+        totals.add(row, sheet.empty_line)
+    if (last_line := totals.end_of_data(sheet.rows())) is not None:
+        sheet.last_line, sheet.empty_line = last_line, None
+        return _read_plan(sheet, existing, progress)
     # In a comma-separated file, `1.234` is a real, unless some cell uses a decimal comma.
     has_points = sheet.separator == "," and not any(column.has_decimal_commas for column in columns)
     for column in columns:
@@ -166,7 +175,27 @@ def _read_plan(sheet: Sheet, existing: dict[str, tuple[str, str]], progress: Bin
         if rows and not existing:
             column.check_name(sheet.header_line)
     empty = None if is_all_quoted else ""  # if every cell is quoted, "" stands for NULL
-    return _Plan(sheet, rows, columns, [column.reader(empty) for column in columns])
+    readers = [column.reader(empty) for column in columns]
+    return _Plan(sheet, rows, columns, list(map(_with_blobs, readers)) if sheet.has_own_notation else readers)
+
+
+def _may_be_footer(row: Row, empty_line: int | None) -> bool:
+    """Return whether a row lies just below an empty row, is labelled as a total, or is a lone note."""
+    first, *others = (cell for cell in row.cells if cell and not cell.isspace())
+    is_below_gap = empty_line is not None and 0 < row.line - empty_line <= MAX_FOOTER_ROWS
+    return (
+        is_below_gap
+        or is_total_label(first)
+        or bool(len(row.cells) > 1 and not others and FOOTER_WORDS.search(first))
+    )
+
+
+def _with_blobs(read: CellReader) -> CellReader:
+    def read_blob(cell: str) -> CellValue:
+        blob = BLOB.fullmatch(cell) if cell.startswith("x'") and type(cell) is str else None
+        return Blob(bytes.fromhex(blob[1])) if blob else read(cell)
+
+    return read_blob
 
 
 def _column(name: str, number: int, existing: dict[str, tuple[str, str]], sheet: Sheet) -> Column:

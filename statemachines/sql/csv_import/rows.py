@@ -51,6 +51,12 @@ class Quoted(str):
     __slots__ = ()
 
 
+class Text(Quoted):
+    """A cell that `raftlog sql --csv` has marked as text, without that mark."""
+
+    __slots__ = ()
+
+
 class Row(NamedTuple):
     """One row of a CSV file."""
 

@@ -21,8 +21,10 @@ from statemachines.sql.csv_import.rows import (
     QuoteStyle,
     Row,
     RowReader,
+    Text,
     UnexpectedText,
 )
+from statemachines.sql.csv_notation import marked_text, needs_quotes
 
 _YEARS = frozenset(map(str, range(1800, 2200)))
 _SAMPLE_ROWS = 200
@@ -38,7 +40,7 @@ _TYPE_LINE = re.compile('"?#TYPE ')
 _OTHER_FORMAT = re.compile(r"""\s*(?:<!doctype|<html|<\?xml|\[\s*[\[{]|\{\s*")""", re.IGNORECASE)
 _EXCEL_BLOCK_ROWS = 16
 """The size of the blocks in which Excel saves rows. Excel omits trailing columns that are empty in a whole block."""
-_MAX_FOOTER_ROWS = 10
+MAX_FOOTER_ROWS = 10
 """The maximum number of rows in a footer."""
 _OTHER_FILE_TYPES = {
     b"PK\3\4": "it is a workbook or an archive: save the sheet as CSV UTF-8",
@@ -85,7 +87,14 @@ class Sheet:
             self.separator = _NO_SEPARATOR
         if quotes is QuoteStyle.PLAIN:
             self._check_quotation_marks(self._header)
-        self.names = column_names(self._header)
+        quoted = (cell for row in sample for cell in row.cells if type(cell) is Quoted)
+        self.has_own_notation = (
+            self.separator in (",", _NO_SEPARATOR)
+            and self._header is sample[0]
+            and all(needs_quotes(cell) or marked_text(cell) is not None for cell in quoted)
+        )
+        """Whether the file quotes only what `raftlog sql --csv` would, so that quotes and apostrophes mark text."""
+        self.names = column_names(self._unmarked(self._header))
         """The column names. A column that has neither a name nor cells has an empty name."""
         self._is_simple = quotes is not QuoteStyle.PLAIN and not self._has_spaces and "" not in self.names
         """Whether rows with the right number of cells need no further check."""
@@ -121,7 +130,7 @@ class Sheet:
                     is_below_blank = True
                     continue
             # A short row below a blank line ends the table, provided that the remaining rows are a footer.
-            elif is_below_blank and (length < width or (self.empty_line and _is_outside_table(row, width))):
+            elif is_below_blank and (length < width or (self._follows_gap and _is_outside_table(row, width))):
                 self._check_footer(chain([row], (below for _, below in records)))
                 self.last_line = self._last_row_line
                 return
@@ -129,7 +138,7 @@ class Sheet:
                 # The width may change only where one of Excel's blocks begins.
                 raise self._wrong_width(row)
             else:
-                yield self._to_width(row)
+                yield self._unmarked(self._to_width(row))
                 consecutive_rows, self._last_row_line = consecutive_rows + 1, row.line
             previous_length = length
 
@@ -138,13 +147,25 @@ class Sheet:
         ended, first = self._last_row_line, next(at for at, cell in enumerate(row.cells, start=1) if cell)
         if self.empty_line is None or self.empty_line < ended or error.column != first:
             return False
-        rows = [row, *islice(below, _MAX_FOOTER_ROWS)]
-        if len(rows) > _MAX_FOOTER_ROWS or not all(
+        rows = [row, *islice(below, MAX_FOOTER_ROWS)]
+        if len(rows) > MAX_FOOTER_ROWS or not all(
             FOOTER_WORDS.search(" ".join(footer_row.cells)) for footer_row in rows
         ):
             return False
         self.last_line = ended
         return True
+
+    @property
+    def _follows_gap(self) -> bool:
+        return (self.empty_line or 0) > self._last_row_line
+
+    def _unmarked(self, row: Row) -> Row:
+        """Return a row in which the cells that `raftlog sql --csv` has marked as text are `Text`."""
+        if not (self.has_own_notation and Quoted in map(type, row.cells)):
+            return row
+        texts = (marked_text(cell) if type(cell) is Quoted else None for cell in row.cells)
+        cells = [cell if text is None else Text(text) for cell, text in zip(row.cells, texts, strict=True)]
+        return row._replace(cells=cells)
 
     def _to_width(self, row: Row) -> Row:
         """Pad or trim a row to the header's width. Raise `BadCell` if the row does not fit the header."""
@@ -282,7 +303,7 @@ def column_names(header: Row) -> list[str]:
         names[0] = next(name for name in ("id", "index", "row", "row_number", "") if name not in taken)
     used_names = set[str]()
     for at, name in enumerate(names):
-        if header.cells[0] and _is_value(name):
+        if header.cells[0] and type(header.cells[at]) is not Text and _is_value(name):
             why = f"{name!r} is not a column name: add a header, or put a letter before it"
             raise BadCell(header.line, at + 1, why)
         names[at] = next(

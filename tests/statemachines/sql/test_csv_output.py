@@ -3,12 +3,14 @@
 import csv
 import io
 from pathlib import Path
+from random import Random
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from raftlog import Level
+from statemachines.sql import quoted
 from statemachines.sql.cli import Shell
 from tests.statemachines.sql.support import ShellClient
 from tests.support.processes import raftlog
@@ -46,7 +48,7 @@ def test_only_result_sets_go_to_standard_output(run) -> None:
     out, err = run(
         "create table t (a); select * from t; insert into t values (null), (-9e999); select a b from t"
     )
-    assert out == 'a\r\n\r\nb\r\n""\r\n"\'-inf"\r\n'
+    assert out == 'a\r\n\r\nb\r\n\\N\r\n"\'-inf"\r\n'
     assert err.startswith("2 rows changed\n")
 
 
@@ -57,6 +59,47 @@ def test_import_reads_the_output_back(run, tmp_path: Path) -> None:
     (file := tmp_path / "t.csv").write_bytes(run("select * from t")[0].encode())
     assert run(f".import {file} copy") == ("", "9 rows into copy\n")
     assert run("select * from copy")[0].encode() == file.read_bytes()
+
+
+TEXTS = [
+    "=1+1",
+    "'=1",
+    "''-",
+    "'",
+    "-5",
+    "+49 30",
+    "@ann",
+    "12",
+    "1.50",
+    "1,5",
+    " 7",
+    "TRUE",
+    "no",
+    "x'00'",
+    "NULL",
+    "",
+]
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_a_round_trip_keeps_every_value(run, tmp_path: Path, seed: int) -> None:
+    random = Random(seed)
+    kinds = [
+        ["-3", "0", "12"],
+        ["-2.5", "1e22", "1.125"],
+        ["x''", "x'00ff'"],
+        *([quoted(each, "'")] for each in TEXTS),
+    ]
+    kinds += 6 * [[quoted(each, "'") for each in random.sample([*TEXTS, "tea"], 3)]]
+    columns = {
+        quoted(name): random.choice(kinds) for name in random.sample(["a", "=b", "-c"], random.randint(1, 3))
+    }
+    rows = [", ".join(random.choice([*kind, "null"]) for kind in columns.values()) for _ in range(4)]
+    run(f"create table t ({', '.join(columns)}); insert into t values ({'), ('.join(rows)})")
+    (file := tmp_path / "t.csv").write_bytes(run("select * from t")[0].encode())
+    run(f".import {file} copy")
+    literals = ", ".join(f"quote({name}) as {name}" for name in columns)
+    assert run(f"select {literals} from copy")[0] == run(f"select {literals} from t")[0]
 
 
 def test_csv_and_json_exclude_each_other() -> None:

@@ -245,6 +245,13 @@ REFUSED = {
     '"x","y"\n"r",2,3\n"s",4,5\n': "line 1, column 3: the header has fewer cells than the rows",
     "day;sum\n1.2.2024;5\n2.2.2024;6\n;\nLeft;11\n": "line 5, column 1: 'Left' is not like the cells above it",
     "day;sum\n1.2.2024;5\nTotal;5\n": "line 3, column 1: 'Total' is not like the cells above it",
+    "item,count\ntea,3\ncocoa,5\nTotal,8\n": "line 4, column 1: the row looks like a total",
+    "item,count\ntea,3\nTOTAL:,3\n": "line 3, column 1: the row looks like a total",
+    "item,count\ntea,3\ncocoa,5\n,8\n": "line 4, column 1: the row looks like a total",
+    "item,count\ntea,3\ncocoa,5\n,\nEverything,8\n": "line 5, column 1: the row looks like a total",
+    "item,count\ntea,3\ncocoa,5\n\nTotal,9\n": "line 5, column 1: the row looks like a total",
+    "item,count\ntea,3\ncocoa,5\nDrinks Total,8\nrice,1\n": "line 4, column 1: the row looks like a total",
+    "was;preis\nTee;1.000,33 €\nReis;5,33 €\nSumme;1.005,67 €\n": "line 4, column 1: the row looks like a total",
     "a,b\n1,x\0\n": "line 2, column 4: a zero byte",
     "name,town\nann,K\udcf6ln\n": r"line 2, column 6: bytes that are not UTF-8 \(0xf6\): save the file",
     "": "it has no rows",
@@ -258,6 +265,27 @@ REFUSED = {
 def test_ambiguous_files_are_refused_with_line_and_column(content, load) -> None:
     with pytest.raises(CannotImport, match=f"file.csv: {REFUSED[content]}"):
         load(content)
+
+
+def test_a_total_below_an_empty_line_is_skipped(load) -> None:
+    assert load("item,count\ntea,3\ncocoa,5\n\nTotal,8\n") == [["tea", 3], ["cocoa", 5]]
+
+
+@pytest.mark.parametrize(
+    "rows",
+    [
+        "Shell,3\nBP,5\nTotal,7",
+        "Shell,3\nTotal,3\nBP,5",
+        "tea,1\nrice,2\ncocoa,3",
+        "tea,1\nrice,2\n\ncocoa,4",
+        "1984,5\nTotal Recall,5",
+        "tea,0\nrice,0\nTotal,0",
+    ],
+)
+def test_data_with_one_sign_of_a_total_is_imported(rows, load) -> None:
+    assert [f"{name},{number}" for name, number in load(f"name,number\n{rows}\n")] == list(
+        filter(None, rows.splitlines())
+    )
 
 
 @pytest.mark.medium
