@@ -8,7 +8,9 @@ results, which replicas compare, so their wording must not change.
 import sqlite3
 import time
 
+from raftlog.core.ids import Micros
 from raftlog.core.versions import RELOADS_VIEWS, SETS_SQL_HEADER, SQL_TRANSACTION_OPTIONS, TRANSACTIONS
+from raftlog.machine.sandbox.queries import query_time
 from raftlog.machine.state_machine import Context
 from raftlog.sqlite.deferred_keys import PROBE
 from raftlog.sqlite.errors import NoValue
@@ -73,6 +75,9 @@ _INDEX_ACTIONS = frozenset((sqlite3.SQLITE_CREATE_INDEX, sqlite3.SQLITE_REINDEX)
 SAME_ON_ALL_BUILDS_LEVEL = 4
 """The first feature level at which statements behave identically under every SQLite build and Python version."""
 
+UNREAD_TIME = -1
+"""The log time in the context of a query that has not read the clock."""
+
 STEPS_PER_CHECK = 100_000
 """SQLite VM steps between two calls of the progress handler: about a millisecond."""
 
@@ -86,7 +91,9 @@ class StatementRules:
 
     def __init__(self) -> None:
         self.context = Context()
-        """The context of the command. A query gets a context with the log time of the last successful command."""
+        """The context of the command. A query's context has no log time until the query asks for `now`."""
+        self.direct_call_time: Micros = 0
+        """The time of a command that a program calls directly, as in a unit test, if its context has no time."""
         self.privileged = False
         """Whether raftlog's own statement is running, which bypasses all rules."""
         self.is_query = False
@@ -143,6 +150,13 @@ class StatementRules:
         self.changed_definitions.clear()
         self.inserted_tables.clear()
         self.other_id_tables.clear()
+
+    def now(self) -> Micros:
+        """Return the time that SQL sees. A query reads the clock only once, and only if it needs the time."""
+        if self.is_query and self.context.log_time == UNREAD_TIME:
+            present = query_time()  # which tells a watch that the result depends on the time
+            self.context.log_time = time.time_ns() // 1000 if present is None else present.log_time
+        return self.context.log_time or self.direct_call_time
 
     @property
     def exceeded_limit(self) -> bool:

@@ -86,6 +86,17 @@ class SqlStatement:
         return self.verb in ("create", "alter", "drop")
 
     @cached_property
+    def conflict_policy(self) -> str:
+        """The word after `insert or` or `update or`, `replace` for that statement, and otherwise ""."""
+        match _keywords(self._head(self._main_start, 3)):
+            case ["replace", *_]:
+                return "replace"
+            case ["insert" | "update", "or", policy]:
+                return policy
+            case _:
+                return ""
+
+    @cached_property
     def replaces_rows(self) -> bool:
         """Whether the statement is a `replace`, an `insert or replace` or an `update or replace`."""
         return self.main_verb == "replace" or (

@@ -7,6 +7,7 @@ the parts before it: `RuledConnection`, `Schema`, `ForeignKeys`, `Statements`, `
 import os
 import sqlite3
 import sys
+import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing
@@ -262,13 +263,13 @@ class Database:
         return self._connection.kept_counters()
 
     def drawing(
-        self, time: Micros, seed: int, number: int, pragmas: Sequence[str] = ()
+        self, time: Micros, seed: int, number: int, pragmas: Sequence[str] = (), key_mode: str = ""
     ) -> AbstractContextManager[None]:
         """Run the block's statements at log time `time`, with random numbers seeded by `seed` and `number`.
 
-        `pragmas` are the `TRANSACTION_PRAGMAS` that are on in the block.
+        `pragmas` are the `TRANSACTION_PRAGMAS` that are on in the block, and `key_mode` is as for `declare_key_mode`.
         """
-        return self._statements.drawing(time, seed, number, pragmas)
+        return self._statements.drawing(time, seed, number, pragmas, key_mode)
 
     def column_types(self, select: str) -> list[str]:
         """Return the declared types of the columns of a SELECT or of a RETURNING clause.
@@ -332,12 +333,12 @@ class Database:
         """
         return [] if self._rules.is_query else self._foreign_keys.pop_warnings(after_rollback=after_rollback)
 
-    def watch_drops(self, trial: Trial, replaced: set[tuple[str, int]], key_mode: str) -> None:
+    def watch_drops(self, trial: Trial, replaced: set[tuple[str, int]], key_mode: str, level: int) -> None:
         """Make a new dry run keep the rows that refer to replaced tables, as commands do from feature level 11 on.
 
         `replaced` is empty at first. Whenever a statement adds to the set, repeat the dry run with the same set.
         """
-        self._foreign_keys.watch_drops(trial, replaced, key_mode)
+        self._foreign_keys.watch_drops(trial, replaced, key_mode, level)
 
     def follow_foreign_key_pragmas(self, statements: Iterable[str], *, keep_rows: bool = False) -> None:
         """Suspend or defer foreign keys for this command if the statements that it is about to run require that.
@@ -407,6 +408,21 @@ class Database:
         self.before_change()
         self.revision += 1
         return self._transactions.command(work, context, fails, size=size)
+
+    def _at_real_time(self, work: Callable[..., T]) -> Callable[..., T]:
+        """Return `work` for a direct call, whose SQL must see the same clock as the queries do, also in a redo."""
+        if self._activity.in_command:
+            return work
+        now, rules = time.time_ns() // 1000, self._rules
+
+        def run(*args: object, **kwargs: object) -> T:
+            rules.direct_call_time = now
+            try:
+                return work(*args, **kwargs)
+            finally:
+                rules.direct_call_time = 0
+
+        return run
 
     def migrate(self, work: Callable[[Context], object], context: Context, *, level: int = 0) -> None:
         """Run a migration of the state machine's class as a `command`.
@@ -606,15 +622,20 @@ class Database:
     @classmethod
     def builtin_functions(cls) -> set[str]:
         """Return the names of the SQL functions that SQLite and raftlog provide."""
-        with closing(cls(None, 0)) as database:
-            return {name for name, *_ in database.execute_internal("pragma function_list").fetchall()}
+        # Not a `Database`: a driver asks too, whose process must keep its settings, and may replace `sqlite3.connect`.
+        with closing(RuledConnection(sys.maxsize, 0)) as connection:
+            raw = sqlite3.Connection(":memory:")
+            connection.attach(raw, None, raw.close)
+            return {name for name, *_ in connection.execute_own("pragma function_list").fetchall()}
 
-    def script(self, script: str, *, sets_header: bool = False) -> list[ScriptStep]:
+    def script(
+        self, script: str, *, sets_header: bool = False, checks_at_end: bool = False
+    ) -> list[ScriptStep]:
         """Return the statements of a script to run, in order, within the current command.
 
         Transaction statements are resolved as in `SqlScript`, and foreign key pragmas take effect now.
         `sets_header` keeps the statements that set `user_version` or `application_id`, if this command may set
-        them.
+        them. `checks_at_end` postpones the checks of foreign keys, from feature level 12 on.
 
         Raises:
             sqlite3.OperationalError: the script leaves a transaction open, or rolls back all of its statements.
@@ -632,7 +653,9 @@ class Database:
         if parsed.undone and not steps:
             raise sqlite3.OperationalError("the script ends with a rollback of all that it does")
         self._foreign_keys.follow_pragmas(
-            (step.text for step in steps), modes=(parsed.foreign_keys_at(step.number) for step in steps)
+            (step.text for step in steps),
+            modes=(parsed.foreign_keys_at(step.number) for step in steps),
+            checks_at_end=checks_at_end,
         )
         return steps
 

@@ -1,6 +1,6 @@
 """Deterministic replacements for SQLite's date, time and random functions.
 
-The current time is the log time of the command, and random numbers come from its context.
+The current time is the log time in a command and the present in a query, and random numbers come from its context.
 """
 
 import sqlite3
@@ -27,7 +27,7 @@ class DeterministicFunctions:
     def __init__(self, connection: sqlite3.Connection, rules: StatementRules) -> None:
         """Register the functions. `rules` supplies the command's context and receives the reason for a rejection."""
         self._rules = rules
-        self._sqlite = sqlite3.connect(":memory:", check_same_thread=False)
+        self._sqlite = sqlite3.Connection(":memory:", check_same_thread=False)
         """A second connection, on which SQLite's original functions are still available."""
         for name, function in _PRESENT_TIME_KEYWORDS.items():
             connection.create_function(name, 0, partial(self._date, function))
@@ -78,10 +78,10 @@ class DeterministicFunctions:
         return self._sqlite.execute(_select_call(name, len(values)), values).fetchone()[0]
 
     def _now(self, name: str) -> float:
-        """Return the log time as a Julian day, with SQLite's millisecond precision."""
+        """Return the current time as a Julian day, with SQLite's millisecond precision."""
         if self._rules.computes_index:
             self._reject(f"non-deterministic use of {name}() in an index or generated column")
-        return 2440587.5 + (self._rules.context.log_time // 1000) / 86_400_000
+        return 2440587.5 + (self._rules.now() // 1000) / 86_400_000
 
     def _reject(self, reason: str) -> NoReturn:
         self._rules.rejection = reason

@@ -1,4 +1,4 @@
-"""`DropLosses`: counts the rows and references that the foreign key actions of a `drop table` remove."""
+"""`DropLosses`: counts the rows and references that the actions of a `drop table` remove, at levels 10 and 11."""
 
 from collections import Counter
 from typing import Final

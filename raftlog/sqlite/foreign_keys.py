@@ -7,9 +7,13 @@ From feature level 10 on, a command has a *mode*, which is what its caller said 
 - `on`: as in SQLite.
 - `off`: no actions run, and a drop may leave broken references. Other statements may not.
 - `unchecked`: as in SQLite with foreign keys off.
-- "": nothing was said. A drop looks for a copy (`table_copies`), and otherwise cascades with a warning.
+- "": nothing was said. `delete` and `update` run their actions. A drop (`table_drops`) and the conflict policy
+  `replace` (`replacing_writes`) run none, and must leave no broken reference.
 
-From level 11 on, no mode lets the drop of a replaced table run actions, and all other actions warn (`table_drops`).
+No mode lets the drop of a table that a rename replaces run actions.
+
+Logs below level 12 replay with the actions of `replace` and of drops. There, a drop without a mode first looks for a
+copy of its table (`table_copies`), and actions cause a warning (`drop_losses`).
 """
 
 import logging
@@ -19,7 +23,7 @@ from contextlib import contextmanager
 from typing import Final, TypeVar
 from weakref import WeakKeyDictionary
 
-from raftlog.core.versions import FINDS_TABLE_COPIES, KEEPS_REBUILT_TABLES, OBEYS_KEY_PRAGMAS
+from raftlog.core.versions import FINDS_TABLE_COPIES, GUARDS_SQL_ROWS, KEEPS_REBUILT_TABLES, OBEYS_KEY_PRAGMAS
 from raftlog.sqlite import legacy_table_copies
 from raftlog.sqlite.activity import Trial
 from raftlog.sqlite.authorizer import QUERY_WRITES
@@ -39,6 +43,17 @@ _log = logging.getLogger(__name__)
 
 _DEFAULT_MODES = {"on": "on", "off": "unchecked", "unset": ""}
 """The mode for each value of `pragma default_foreign_keys`."""
+_REPLACE_ADVICE = (
+    "; replacing a row of {} runs no foreign key actions unless you ask for them: write `on conflict do update`, send "
+    "`pragma foreign_keys = on` to run the actions, or set `foreign_keys=off` in the driver or `pragma "
+    "default_foreign_keys = off` to keep the referring rows"
+)
+_DROP_ADVICE = (
+    "; dropping {} runs no foreign key actions unless you ask for them: before the transaction or in the same request, "
+    "send `pragma foreign_keys = off` to keep the referring rows, or `pragma foreign_keys = on` to run their actions"
+)
+_UNRESOLVED_KEY = ("no such table: main.", "foreign key mismatch")
+"""The errors with which SQLite rejects a write if it cannot find a key's parent table or columns."""
 
 
 class ForeignKeys:
@@ -66,6 +81,14 @@ class ForeignKeys:
         """Replicated state: the mode of a command whose caller says nothing."""
         self._new_default: str | None = None
         self.mode = ""
+        self.statement_mode: str | None = None
+        """The mode of the next statement alone, where `mode` must serve a whole command. None: the inherited mode."""
+        self._script_modes = dict[str, str]()
+        """The `statement_mode` for each write of a script, whose pragmas are no longer in their places."""
+        self.kept_parents = set[str]()
+        """The tables whose rows the current command may have replaced without their actions."""
+        self._may_suspend = False
+        """Whether this command is a rebuild or a dump, which runs without foreign keys if SQLite requires that."""
         self._is_declared = False
         """Whether the mode was chosen up front. A class's own command sends its pragmas as it goes."""
         self._replaced = set[str]()
@@ -78,10 +101,26 @@ class ForeignKeys:
         """The drops of the current run; None until the run changes the schema."""
         self._trial_drops: Final = WeakKeyDictionary[Trial, TableDrops]()
 
-    def watch_drops(self, trial: Trial, replaced: set[DropId], mode: str) -> None:
+    def watch_drops(self, trial: Trial, replaced: set[DropId], mode: str, level: int) -> None:
         self._trial_drops[trial] = TableDrops(
-            self._connection, self._schema, replaced, keeps_keys_on=mode == "on"
+            self._connection, self._schema, replaced, level=level, keeps_keys_on=mode == "on"
         )
+
+    @property
+    def are_enforced(self) -> bool:
+        """Whether SQLite's foreign keys are on in the running command or dry run."""
+        trial = self._activity.trial
+        return trial.foreign_keys if trial else not self.are_suspended
+
+    @property
+    def are_requested(self) -> bool:
+        """Whether the program itself has turned foreign keys on for the next statement."""
+        return (self._inherited_mode if self.statement_mode is None else self.statement_mode) == "on"
+
+    def add_advice(self, error: sqlite3.Error, parents: Collection[str]) -> None:
+        """Name the settings in the error of a foreign key, which may stem from replacing rows of `parents`."""
+        if parents and getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_CONSTRAINT_FOREIGNKEY:
+            error.args = (f"{error}{_REPLACE_ADVICE.format(' or '.join(sorted(parents)))}",)
 
     def begin_command(self) -> None:
         self.are_suspended = self._may_cascade = False
@@ -93,8 +132,10 @@ class ForeignKeys:
 
     def begin_attempt(self) -> None:
         """Forget what an earlier run of this command, or an earlier command, has recorded."""
-        self._copies = self._new_default = self._drops = None
-        self.mode, self._is_declared = "", False
+        self._copies = self._new_default = self._drops = self.statement_mode = None
+        self.mode, self._is_declared, self._may_suspend = "", False, False
+        self.kept_parents.clear()
+        self._script_modes.clear()
         self._new_fills.clear()
         self._replaced.clear()
         self._warnings.clear()
@@ -118,18 +159,20 @@ class ForeignKeys:
     def declare(self, mode: str) -> None:
         """Run this command in a mode, from feature level 10 on. An `off` adds no check to a database without checks."""
         if self._has_modes:
-            self._is_declared = True
+            self._is_declared, self.statement_mode = True, mode
             self._set_mode(mode)
 
     def before_statement(self, sql: str) -> DropLosses | None:
         """Record from where a statement fills a table, or prepare for its drop. Pass a result on to `after_drop`."""
         if self._rules.is_query or self._activity.trial is not None:
             return None
-        finds_copies = self._rules.context.level >= FINDS_TABLE_COPIES and not self._activity.is_migrating
+        finds_copies = self._finds_copies and not self._activity.is_migrating
         if not (finds_copies or self._has_modes):
             return None
         statement = self._connection.classifier().of(sql)
-        if statement.fill is not None:
+        if self._script_modes:
+            self.statement_mode = self._script_modes.get(sql)
+        if not self._guards_rows and statement.fill is not None:
             if finds_copies:
                 self._record_fill(*statement.fill)
         elif statement.new_table_name:
@@ -143,11 +186,13 @@ class ForeignKeys:
                     return self._before_drop(table, sql, finds_copies=finds_copies)
             except sqlite3.Error as error:
                 raise self._connection.explained(error) from error
-        elif statement.verb == "pragma" and self._has_modes and not self._is_declared:
+        elif statement.verb == "pragma" and self._has_modes:
             name, value = statement.pragma
             if name == "foreign_keys" and value:
-                self._set_mode(key_mode(value))
-                self._rules.allows_foreign_key_pragmas |= self.are_suspended
+                self.statement_mode = key_mode(value)
+                if not self._is_declared:
+                    self._set_mode(key_mode(value))
+                    self._rules.allows_foreign_key_pragmas |= self.are_suspended
         return None
 
     def after_drop(self, losses: DropLosses) -> None:
@@ -160,11 +205,10 @@ class ForeignKeys:
         if (drops := self._table_drops()) is None:
             yield
             return
-        trial = self._activity.trial
         self._rules.begin_statement(sql)
         try:
             with drops.watch(
-                SqlStatement.of(sql), has_keys=trial.foreign_keys if trial else not self.are_suspended
+                SqlStatement.of(sql), has_keys=self.are_enforced, is_requested=self.are_requested
             ):
                 yield
         except sqlite3.Error as error:
@@ -172,11 +216,18 @@ class ForeignKeys:
 
     def retry(self, sql: str, error: sqlite3.Error, run: Callable[[], T]) -> T:
         """Repeat a statement that has failed only because a rebuild is under way, or raise `error`."""
+        if self._rules.is_query or not self._activity.in_command:
+            raise error
         trial = self._activity.trial
         drops = self._drops if trial is None else self._trial_drops.get(trial)
-        if drops is None or self._rules.is_query or not self._activity.in_command:
-            raise error
-        return drops.retry(SqlStatement.of(sql), error, run)
+        try:
+            if drops is None:
+                raise error
+            return drops.retry(SqlStatement.of(sql), error, run)
+        except sqlite3.OperationalError as failure:
+            if self._may_suspend and trial is None and str(failure).startswith(_UNRESOLVED_KEY):
+                self.suspend()
+            raise
 
     def pop_warnings(self, *, after_rollback: bool = False) -> list[str]:
         """Return the warnings about this command's drops that no caller has received yet."""
@@ -227,11 +278,17 @@ class ForeignKeys:
             raise NeedsOwnTransaction
 
     def follow_pragmas(
-        self, statements: Iterable[str], *, keep_rows: bool = False, modes: Iterable[str] | None = None
+        self,
+        statements: Iterable[str],
+        *,
+        keep_rows: bool = False,
+        modes: Iterable[str] | None = None,
+        checks_at_end: bool = False,
     ) -> None:
         """Suspend or defer foreign keys for this command if the statements that it is about to run require that.
 
         `modes` has the mode of each statement of a script, whose pragmas are no longer in their places.
+        With `checks_at_end`, rows may precede the rows and tables that they refer to, as in any rebuild.
         """
         all_statements = list(statements)
         pragmas = self._scan(all_statements)
@@ -239,15 +296,26 @@ class ForeignKeys:
             raise NotReplicable(
                 "foreign_keys = off holds for one command: send it with the statements that need it"
             )
-        if self._has_modes:
-            self.declare(self._common_mode(all_statements, modes))
-        suspends = not self.mode and (
-            pragmas.off
-            or (keep_rows and pragmas.dropped and pragmas.dropped & self._schema.referenced_tables())
-        )
+        writes = self._writes_with_modes(all_statements, modes) if self._has_modes else []
+        self.declare(self._common_mode(writes))
+        self.statement_mode, self._script_modes = None, {}
+        for write, mode in writes if modes is not None else ():
+            is_ambiguous = self._script_modes.get(write.sql, mode) != mode
+            self._script_modes[write.sql] = "" if is_ambiguous else mode
+        if self._guards_rows:
+            # Deferred checks can take quadratic time, so a rebuild or a dump keeps foreign keys on only for actions.
+            checks_at_end &= not (self.mode == "on" and pragmas.dropped)
+            self._may_suspend = checks_at_end or (pragmas.off and not self.mode)
+            suspends = self._may_suspend and not self._needs_actions(writes)
+            suspends |= not self.mode and any(mode in ("off", "unchecked") for _, mode in writes)
+        else:
+            suspends = not self.mode and bool(
+                pragmas.off
+                or (keep_rows and pragmas.dropped and pragmas.dropped & self._schema.referenced_tables())
+            )
         if suspends and not self._cascades:
             self.suspend()
-        elif pragmas.deferred:
+        elif pragmas.deferred or self._may_suspend:
             self.defer()
         self._rules.allows_foreign_key_pragmas = True
         if pragmas.dropped and (drops := self._table_drops()):
@@ -282,7 +350,7 @@ class ForeignKeys:
 
     def watch_for_copies(self) -> None:
         """Treat this command's drop of a table that has a copy as one step of a rebuild, from feature level 9 on."""
-        if self._rules.context.level >= FINDS_TABLE_COPIES:
+        if self._finds_copies:
             self._copies = {}
 
     def undo_cascades(self) -> None:
@@ -325,6 +393,8 @@ class ForeignKeys:
             elif self._may_cascade and self.are_suspended and not self.mode:
                 self._cascades = True
                 raise NeedsOwnTransaction
+            elif dropped := self._dropped_without_mode(after):
+                reason += _DROP_ADVICE.format(dropped)
             elif kept := [
                 table for table in kept if any(table.lower() == each.parent.lower() for each in after)
             ]:
@@ -337,6 +407,14 @@ class ForeignKeys:
     @property
     def _has_modes(self) -> bool:
         return self._activity.in_command and self._connection.agreed_level >= OBEYS_KEY_PRAGMAS
+
+    @property
+    def _guards_rows(self) -> bool:
+        return self._connection.agreed_level >= GUARDS_SQL_ROWS
+
+    @property
+    def _finds_copies(self) -> bool:
+        return FINDS_TABLE_COPIES <= self._rules.context.level < GUARDS_SQL_ROWS
 
     @property
     def _inherited_mode(self) -> str:
@@ -352,7 +430,11 @@ class ForeignKeys:
         if self._drops is None and self._connection.agreed_level >= KEEPS_REBUILT_TABLES:
             keeps_keys_on = self.mode == "on" or not self._is_declared
             self._drops = TableDrops(
-                self._connection, self._schema, self.replaced_drops, keeps_keys_on=keeps_keys_on
+                self._connection,
+                self._schema,
+                self.replaced_drops,
+                level=self._connection.agreed_level,
+                keeps_keys_on=keeps_keys_on,
             )
         return self._drops
 
@@ -361,17 +443,34 @@ class ForeignKeys:
         if mode in ("off", "unchecked"):
             self.suspend()
 
-    def _common_mode(self, texts: Sequence[str], modes: Iterable[str] | None) -> str:
-        """Return the mode for the statements of one command, within which SQLite cannot switch foreign keys.
-
-        The drops of referenced tables decide. If no single mode can serve the statements, the result is "".
-        """
+    def _writes_with_modes(
+        self, texts: Sequence[str], modes: Iterable[str] | None
+    ) -> list[tuple[SqlStatement, str]]:
         statements = list(map(SqlStatement.of, texts))
-        writes = [
+        return [
             (statement, mode or self._inherited_mode)
             for statement, mode in zip(statements, modes or key_modes(statements), strict=True)
             if statement.verb != "pragma" and not statement.is_select
         ]
+
+    def _needs_actions(self, writes: Sequence[tuple[SqlStatement, str]]) -> bool:
+        """Return whether one of the writes may run foreign key actions that the program has asked for."""
+        has_triggers = self._schema.write_effects().has_triggers
+        for write, mode in writes:
+            has_triggers |= write.words[:2] == ("create", "trigger")
+            if write.changes_rows and not write.table.startswith("sqlite_"):
+                is_explicit = write.main_verb in ("delete", "update") or write.contains("do update")
+                if is_explicit or has_triggers or (mode == "on" and write.replaces_rows):
+                    return True
+            elif mode == "on" and write.words[:2] == ("drop", "table"):
+                return True
+        return False
+
+    def _common_mode(self, writes: Sequence[tuple[SqlStatement, str]]) -> str:
+        """Return the mode for the writes of one command, within which SQLite cannot switch foreign keys.
+
+        The drops of referenced tables decide. If no single mode can serve the writes, the result is "".
+        """
         if self._inherited_mode == "unchecked" and len({mode == "on" for _, mode in writes}) > 1:
             # No check at the commit would notice the actions that did not run.
             raise NotReplicable(
@@ -407,6 +506,14 @@ class ForeignKeys:
                 self._copies[table] = copy
         return (
             DropLosses(self._connection, table) if is_parent and not (self.are_suspended or drops) else None
+        )
+
+    def _dropped_without_mode(self, broken: BrokenReferences) -> str:
+        """Return a parent of the broken references that this command has dropped without a mode, or ""."""
+        if self.mode or self._drops is None or not self._guards_rows:
+            return ""
+        return min(
+            {reference.parent.lower() for reference in broken} & self._drops.dropped_tables(), default=""
         )
 
     def _advice_for(self, copies: Mapping[str, TableCopy]) -> str:

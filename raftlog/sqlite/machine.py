@@ -19,7 +19,14 @@ from typing import Any, ClassVar
 
 import xxhash
 
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL, OBEYS_KEY_PRAGMAS, PROGRAM_FUNCTIONS
+from raftlog.core.versions import (
+    COMMANDS_ARE_ATOMIC,
+    GUARDS_SQL_ROWS,
+    KEEPS_REBUILT_TABLES,
+    LEVEL,
+    OBEYS_KEY_PRAGMAS,
+    PROGRAM_FUNCTIONS,
+)
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Event
 from raftlog.machine.leader_view import PATIENT_CALLER, LeaderView
@@ -98,7 +105,7 @@ class SqlMachine(Machine):
     - Django's date functions with the name of a time zone, because the nodes' tz databases may differ. They accept
       `UTC`, an offset such as `UTC+02:00`, or a zone with its rules, as the Django backend sends it.
 
-    In a query, the current time is the log time of the last command, and a cursor's `lastrowid` is 0. Indexes and
+    In a query, `'now'` is the present time, and a cursor's `lastrowid` is 0. Indexes and
     generated columns may use date functions, but a write is rejected if its row would make them read the current time.
     SQLite's default limits apply even if a distribution raises them: 32,766 parameters, 2,000 columns and an
     expression depth of 1,000.
@@ -106,8 +113,8 @@ class SqlMachine(Machine):
     `self.db.defer_foreign_keys()` postpones foreign key checks to the end of the command.
     `self.db.suspend_foreign_keys()` also disables actions such as `on delete cascade`. So does the statement
     `pragma foreign_keys = off`, for the whole command or migration, which may then drop a referenced table for good.
-    Otherwise such a drop runs the actions, and the nodes log a warning. A command that rebuilds a table needs the
-    pragma if a referring key has `restrict` or no action, or if it writes to a referring table before the rename.
+    After `pragma foreign_keys = on`, a drop and `or replace` run the actions. Without a pragma, the referring rows
+    stay, and the command fails if they lack their parent.
 
     Example:
         class Shop(SqlMachine):
@@ -173,7 +180,7 @@ class SqlMachine(Machine):
                 method.function = wrap(method.function)
         for hook in ("session_ended", "begin_history"):
             if hook in cls.__dict__:
-                setattr(cls, hook, _as_command(cls.__dict__[hook]))
+                setattr(cls, hook, _as_command(cls.__dict__[hook], is_hook=True))
 
     @property
     def db(self) -> Database:
@@ -383,13 +390,17 @@ class SqlMachine(Machine):
         if self._database is not None:
             self._run_migrations(version, self._feature_level)
             return
-        # Logs of every level start from the initial state, so the earliest rules that succeed hold.
+        # Logs that began below level 12 all start from the state of the earliest rules that succeed. A class that
+        # needs those rules must load at any level, because restoring its snapshot begins with this state too.
         self._database = self._open_database()
-        for level in (0, OBEYS_KEY_PRAGMAS):
+        levels = [0, OBEYS_KEY_PRAGMAS, KEEPS_REBUILT_TABLES]
+        if self._feature_level >= GUARDS_SQL_ROWS:
+            levels.insert(0, GUARDS_SQL_ROWS)
+        for level in levels:
             with suppress(sqlite3.IntegrityError, sqlite3.OperationalError):
                 self._run_migrations(version, level)
                 return
-        self._run_migrations(version, LEVEL)
+        self._run_migrations(version, GUARDS_SQL_ROWS)
 
     def _run_migrations(self, version: int, level: int) -> None:
         database = self.db
@@ -495,7 +506,7 @@ def _should_roll_back(result: Result) -> bool:
     return result.kind is not Kind.OK
 
 
-def _as_command(function: Callable[..., Any]) -> Callable[..., Any]:
+def _as_command(function: Callable[..., Any], *, is_hook: bool = False) -> Callable[..., Any]:
     """Wrap a method so that it runs as a transaction even when it is called directly, as in a unit test."""
 
     @functools.wraps(function)
@@ -508,16 +519,17 @@ def _as_command(function: Callable[..., Any]) -> Callable[..., Any]:
         if passed_context.level >= COMMANDS_ARE_ATOMIC:
             passed_context._atomic_machine = self
         try:
+            method = function if is_hook else self.db._at_real_time(function)  # a node calls hooks directly
             if args and args[0] is passed_context:
                 return self.db.command(
-                    lambda context: function(self, context, *args[1:], **kwargs), passed_context
+                    lambda context: method(self, context, *args[1:], **kwargs), passed_context
                 )
             context = (
                 passed_context
                 if passed_context.level >= SAME_ON_ALL_BUILDS_LEVEL
                 else Context(level=passed_context.level)
             )
-            return self.db.command(lambda _: function(self, *args, **kwargs), context)
+            return self.db.command(lambda _: method(self, *args, **kwargs), context)
         except sqlite3.IntegrityError as error:
             raise self.constraint_failed(error) from error.__cause__
         finally:

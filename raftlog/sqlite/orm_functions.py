@@ -123,7 +123,7 @@ class OrmFunctions:
 
     def _uuid7(self) -> str:
         """Return a UUIDv7 from the log time, with the sub-millisecond fraction after the version (RFC 9562, 6.2)."""
-        milliseconds, microseconds = divmod(self._rules.context.log_time, 1000)
+        milliseconds, microseconds = divmod(self._rules.now(), 1000)
         return self._uuid(7, milliseconds % (1 << 48), microseconds * 4096 // 1000)
 
     def _uuid(self, version: int, first: int, second: int) -> str:
@@ -136,7 +136,7 @@ class OrmFunctions:
 @cache
 def _builtin_function_names() -> frozenset[str]:
     """Return the names of the functions built into this SQLite library."""
-    connection = sqlite3.connect(":memory:")
+    connection = sqlite3.Connection(":memory:")
     names = frozenset(name for (name,) in connection.execute("select name from pragma_function_list"))
     connection.close()
     return names

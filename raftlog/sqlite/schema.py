@@ -18,6 +18,7 @@ from raftlog.sqlite.connection import RuledConnection
 from raftlog.sqlite.deterministic_functions import DATE_FUNCTIONS
 from raftlog.sqlite.sql_text import qualify_columns
 from raftlog.sqlite.tokenizer import folded, unquoted
+from raftlog.sqlite.write_effects import DEFINITIONS, KEYS, WriteEffects
 
 _DEFINITIONS = (
     "select type, tbl_name, sql from sqlite_schema where type in ('table', 'index') and sql is not null"
@@ -26,6 +27,12 @@ _TRIGGERS_AND_CHILDREN = """
     select cast(json_group_array(json_array(lower(tbl_name), sql)) as blob) from sqlite_schema
     where name not glob 'raftlog_*' and (type = 'trigger' or type = 'table' and instr(lower(sql), 'references'))
 """
+_HINT_WORDS = """
+    select cast(group_concat(word) as blob) from (
+        select column1 as word from (values ('replace'), ('delete'), ('references'), ('raftlog_changes_'))
+    ) where exists (select 1 from sqlite_schema where instr(lower(sql), word))
+"""
+"""Selects those words of `Schema.note_definition` that the schema has."""
 _HIDDEN_COLUMN = 1
 """Marks the columns of a virtual table that `*` omits, in `pragma table_xinfo`."""
 _MAX_CACHED_TYPES = 1000
@@ -51,11 +58,30 @@ class Schema:
         self._has_table: dict[str, bool] = {}
         self._has_date_index = False
         """Whether any table has, or once had, an index or generated column with a date function."""
+        self.may_replace_rows = self.may_observe_deletes = False
+        """False only if no definition has the policy `replace`, and if none has `on delete` or records deletes.
+
+        Both only spare work, and are never reset, because a change of the schema can be rolled back.
+        """
+        self._effects = b"[]", WriteEffects(b"[]", b"[]")
 
     def load(self) -> None:
         """Read the schema of a database that was just opened."""
         self.refresh()
         self._record_rowid_columns(self.table_names())
+        self.note_definition(self._select_value(_HINT_WORDS).decode(errors="replace"))
+
+    def note_definition(self, sql: str) -> None:
+        """Update the hints for a definition that may enter the schema."""
+        text = folded(sql)
+        self.may_replace_rows |= "replace" in text
+        self.may_observe_deletes |= "delete" in text and ("references" in text or "raftlog_changes_" in text)
+
+    def write_effects(self) -> WriteEffects:
+        """Return the `WriteEffects` of the present schema: the same object, until the schema changes."""
+        if (definitions := self._select_value(DEFINITIONS)) != self._effects[0]:
+            self._effects = definitions, WriteEffects(definitions, self._select_value(KEYS))
+        return self._effects[1]
 
     def begin_reading(self, loads: int) -> None:
         """Begin the read transaction of a pooled reader, with the schema that the main connection has after `loads`."""
@@ -201,6 +227,15 @@ class Schema:
                 self._connection.execute_own(
                     f"create temp trigger {name} before {event} on main.{sql_text.quoted(table)} begin {body} end"
                 )
+
+    def _select_value(self, select: str) -> bytes:
+        """Run a query of one blob. Its steps do not count, because only some replicas may need to run it."""
+        cursor = self._connection.execute_own(select)
+        self._rules.counts_steps = False
+        try:
+            return cursor.fetchall()[0][0] or b""
+        finally:
+            self._rules.counts_steps = True
 
     def _drop_date_triggers(self, fails_on_remains: bool) -> None:
         run, triggers = self._connection.execute_own, "from sqlite_temp_schema where type = 'trigger'"

@@ -8,8 +8,9 @@ import sys
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
+from itertools import islice
 from typing import Any, Final, Protocol, Self, TypeVar
 
 from raftlog.core.ids import Micros
@@ -22,6 +23,7 @@ from raftlog.sqlite.connection import RuledConnection
 from raftlog.sqlite.drop_losses import DropLosses
 from raftlog.sqlite.errors import NotReplicable, TooManySteps
 from raftlog.sqlite.foreign_keys import ForeignKeys
+from raftlog.sqlite.replacing_writes import ReplacePlan, ReplacingWrites
 from raftlog.sqlite.row_ids import RowIds
 from raftlog.sqlite.schema import Schema
 from raftlog.sqlite.slow_statements import SLOW_SECONDS
@@ -78,26 +80,36 @@ class Cursor(sqlite3.Cursor):
         self._sql = ""
         self._seconds = self._counted = 0.0
         """The time that the statement has taken, and how much of that time `SlowStatements` has recorded."""
+        self._rows: Iterator[Any] | None = None
+        """The remaining rows, once `read_ahead` has finished the statement."""
 
     def execute(self, sql: str, parameters: Any = (), /) -> Self:
-        self._sql, self._seconds, self._counted = sql, 0.0, 0.0
+        self._sql, self._seconds, self._counted, self._rows = sql, 0.0, 0.0, None
         return self._guarded(super().execute, sql, parameters)
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
-        self._sql, self._seconds, self._counted = sql, 0.0, 0.0
+        self._sql, self._seconds, self._counted, self._rows = sql, 0.0, 0.0, None
         return self._guarded(super().executemany, sql, parameters)
 
     def fetchone(self) -> Any:
-        return self._guarded(super().fetchone)
+        return self._guarded(super().fetchone) if self._rows is None else next(self._rows, None)
 
     def fetchmany(self, size: int | None = 1) -> list[Any]:
-        return self._guarded(super().fetchmany, size)
+        return (
+            self._guarded(super().fetchmany, size) if self._rows is None else list(islice(self._rows, size))
+        )
 
     def fetchall(self) -> list[Any]:
-        return self._guarded(super().fetchall)
+        return self._guarded(super().fetchall) if self._rows is None else list(self._rows)
 
     def __next__(self) -> Any:
-        return self._guarded(super().__next__)
+        return self._guarded(super().__next__) if self._rows is None else next(self._rows)
+
+    def read_ahead(self) -> None:
+        """Finish the statement and keep its remaining rows, because reloading the schema would abort it."""
+        if self._rows is None:
+            with suppress(sqlite3.ProgrammingError):  # the cursor is closed
+                self._rows = iter(self.fetchall())
 
     def _guarded(self, call: Callable[..., T], *arguments: Any) -> T:
         """Call an `sqlite3.Cursor` method, time it, and translate its errors."""
@@ -162,10 +174,12 @@ class Statements:
         self._cursors: list[weakref.ref[Cursor]] = []
         """The cursors of the running command or query. An open cursor would block the end of the transaction."""
         self._row_ids = RowIds(self._rules)
+        self._replacing: Final = ReplacingWrites(connection, schema, foreign_keys)
 
     def on_connect(self) -> None:
         """Set up a new SQLite connection, which has neither pragmas nor the class's functions."""
         self._active_pragmas = ()
+        self._replacing.on_connect()
         self.use_functions(self.functions)
 
     def set_level(self, level: int) -> None:
@@ -183,10 +197,8 @@ class Statements:
     def execute(self, sql: str, parameters: Sequence[Value] | dict[str, Value]) -> Cursor:
         losses = self._foreign_keys.before_statement(sql)
         if self._rules.is_query or not _may_change_schema(sql):
-            try:
-                return self._execute(sql, parameters, losses)
-            except sqlite3.OperationalError as error:
-                return self._foreign_keys.retry(sql, error, partial(self._execute, sql, parameters, losses))
+            return self._run_planned(sql, partial(self._execute, sql, parameters, losses))
+        self._schema.note_definition(sql)
         with self._foreign_keys.changing_schema(sql):
             try:
                 return self._execute(sql, parameters, losses)
@@ -195,12 +207,38 @@ class Statements:
 
     def execute_many(self, sql: str, parameters: Iterable[Sequence[Value]]) -> Cursor:
         if self._rules.is_query or not _may_change_schema(sql):
-            try:
-                return self._execute_many(sql, parameters)
-            except sqlite3.OperationalError as error:
-                return self._foreign_keys.retry(sql, error, partial(self._execute_many, sql, parameters))
+            return self._run_planned(sql, partial(self._execute_many, sql, parameters))
+        self._schema.note_definition(sql)
         with self._foreign_keys.changing_schema(sql):
             return self._execute_many(sql, parameters)
+
+    def _run_planned(self, sql: str, run: Callable[[], Cursor]) -> Cursor:
+        """Run a statement that leaves the schema alone, with the plan that it needs if it may replace rows."""
+        plan = self._replacing.plan(sql, has_recursive_triggers="recursive_triggers" in self._pragmas)
+        if plan is not None:
+            run = partial(self._run_replacing, plan, run)
+        try:
+            return run()
+        except sqlite3.OperationalError as error:
+            return self._foreign_keys.retry(sql, error, run)
+
+    def _run_replacing(self, plan: ReplacePlan, run: Callable[[], Cursor]) -> Cursor:
+        with self.recursive_triggers() if plan.needs_recursive_triggers else nullcontext():
+            if not plan.redefines:
+                return run()
+            self._activity.require_own_transaction()
+            self._connection.stay_in_transaction()
+            self._finish_cursors()
+            with self._replacing.following(plan):
+                cursor = run()
+                self._finish_cursors()
+            return cursor
+
+    def _finish_cursors(self) -> None:
+        self._cursors[:] = (reference for reference in self._cursors if reference() is not None)
+        for reference in self._cursors:
+            if (cursor := reference()) is not None:
+                cursor.read_ahead()
 
     def _execute(
         self, sql: str, parameters: Sequence[Value] | dict[str, Value], losses: DropLosses | None
@@ -274,9 +312,12 @@ class Statements:
             self._pragmas = pragmas
 
     @contextmanager
-    def drawing(self, time: Micros, seed: int, number: int, pragmas: Sequence[str] = ()) -> Iterator[None]:
+    def drawing(
+        self, time: Micros, seed: int, number: int, pragmas: Sequence[str] = (), key_mode: str = ""
+    ) -> Iterator[None]:
         """Run the block's statements at log time `time`, with random numbers seeded by `seed` and `number`."""
         context = self._rules.context
+        self._foreign_keys.statement_mode = key_mode
         try:
             self._rules.context = Context(log_time=time, index=seed, ordinal=number, level=context.level)
             self._pragmas = pragmas if context.level >= SQL_TRANSACTION_OPTIONS else ()

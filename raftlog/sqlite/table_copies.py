@@ -1,6 +1,6 @@
 """`find_copy`: distinguishes the `drop table` of a rebuild from a plain one, by the copy that was filled before it.
 
-These rules apply only if the caller has not said whether foreign keys are on.
+These rules apply only at feature levels 10 and 11, if the caller has not said whether foreign keys are on.
 
 Migration tools create a copy of a table, fill it, drop the original and rename the copy. If these steps arrive as
 separate commands, the drop must not run foreign key actions. Only replicated state is consulted, so a restored

@@ -1,7 +1,10 @@
-"""`TableDrops`: keeps the rows that refer to a replaced table, and warns of the rows that other drops remove.
+"""`TableDrops`: keeps the rows that refer to a dropped table, unless the program has asked for their actions.
 
-The keys to a replaced table are hidden from its drop, and from the writes and drops while the table is missing.
-The commit checks those keys. All other keys keep their actions and checks.
+A table counts as *replaced* if a rename gives its name to another table, or if the program has not turned foreign keys
+on itself. The keys to a replaced table are hidden from its drop, and from the writes and drops while the table is
+missing. The commit checks those keys. All other keys keep their actions and checks.
+
+At feature level 11, only a rename makes a table replaced, and the actions of all other drops cause a warning.
 
 A script announces its replacements. Otherwise only the rename reveals one, and the transaction runs again.
 """
@@ -13,6 +16,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
+from raftlog.core.versions import GUARDS_SQL_ROWS
 from raftlog.sqlite.broken_references import broken_references, newly_broken
 from raftlog.sqlite.classifier import SqlStatement
 from raftlog.sqlite.connection import RuledConnection
@@ -53,13 +57,20 @@ class TableDrops:
     """The drops in one run of a command, or in one dry run, from feature level 11 on."""
 
     def __init__(
-        self, connection: RuledConnection, schema: Schema, replaced: set[DropId], *, keeps_keys_on: bool
+        self,
+        connection: RuledConnection,
+        schema: Schema,
+        replaced: set[DropId],
+        *,
+        level: int,
+        keeps_keys_on: bool,
     ) -> None:
         """`replaced` outlives this run. If this run adds a drop to that set, the caller must repeat the run.
 
         Without `keeps_keys_on`, the caller may answer a failed drop by turning foreign keys off.
         """
-        self._keeps_keys_on: Final = keeps_keys_on
+        self._guards_rows: Final = level >= GUARDS_SQL_ROWS
+        self._keeps_keys_on: Final = keeps_keys_on or self._guards_rows
         self._connection: Final = connection
         self._schema: Final = schema
         self._replaced: Final = replaced
@@ -83,10 +94,14 @@ class TableDrops:
         return id in self._replaced or self._announced.get(id) or bool(mark_of(drop))
 
     @contextmanager
-    def watch(self, statement: SqlStatement, *, has_keys: bool) -> Iterator[None]:
-        """Surround a statement that may change the schema. `has_keys` is whether foreign keys are on."""
+    def watch(self, statement: SqlStatement, *, has_keys: bool, is_requested: bool) -> Iterator[None]:
+        """Surround a statement that may change the schema.
+
+        `has_keys` is whether foreign keys are on, and `is_requested` whether the program has turned them on.
+        """
         change = _Change(statement, self._forget_undone())
         if statement.verb == "drop" and statement.table:
+            change.is_replaced = self._guards_rows and has_keys and not is_requested
             with self._dropping(change, has_keys=has_keys):
                 yield
         elif statement.new_table_name and has_keys:
@@ -129,6 +144,10 @@ class TableDrops:
         self._forget_undone()
         return [change.statement.table for change in self._changes if change.keeps_rows]
 
+    def dropped_tables(self) -> set[str]:
+        """Return the lower-case names of all tables that this run has dropped."""
+        return {change.statement.table.lower() for change in self._changes if change.statement.verb == "drop"}
+
     def awaited_tables(self) -> set[str]:
         """Return the lower-case names of the `kept_tables` that a later command may replace."""
         return {
@@ -150,7 +169,10 @@ class TableDrops:
     @contextmanager
     def _dropping(self, change: _Change, *, has_keys: bool) -> Iterator[None]:
         connection, table = self._connection, change.statement.table
-        id, is_replaced = (table, self._counts[table]), self.is_replaced(change.statement)
+        id, is_replaced = (
+            (table, self._counts[table]),
+            change.is_replaced or self.is_replaced(change.statement),
+        )
         self._counts[table] += 1
         change.is_replaced, losses = is_replaced, None
         if not (has_keys or is_replaced) or table.lower() not in self._schema.table_names():
@@ -160,7 +182,8 @@ class TableDrops:
             connection.activity.require_own_transaction()
             connection.raise_limits(migration=True)
             change.drop, change.keeps_rows = id, is_replaced
-            losses = None if is_replaced else DropLosses(connection, table.lower(), counts_defaults=True)
+            if not (is_replaced or self._guards_rows):
+                losses = DropLosses(connection, table.lower(), counts_defaults=True)
         drops = {**self._missing_tables(), table: change} if has_keys else {}
         try:
             with hidden_keys(connection, {name for name, drop in drops.items() if drop.is_replaced}):

@@ -12,7 +12,7 @@ from raftlog.core.ids import Micros
 from raftlog.core.versions import RELOADS_VIEWS
 from raftlog.machine.applying.faults import CallInterrupted
 from raftlog.machine.state_machine import Context
-from raftlog.sqlite.authorizer import STEPS_PER_CHECK
+from raftlog.sqlite.authorizer import STEPS_PER_CHECK, UNREAD_TIME
 from raftlog.sqlite.command_limits import UNLIMITED_PAGES
 from raftlog.sqlite.connection import RuledConnection
 from raftlog.sqlite.disk_space import DiskSpace
@@ -181,7 +181,7 @@ class Transactions:
         self.redo_after_disk_error()
         self._activity.may_continue_in_thread = may_continue_in_thread and self._connection.file is not None
         self._rules.begin(
-            Context(log_time=self.time, index=self._random.getrandbits(_SEED_BITS)),
+            Context(log_time=UNREAD_TIME, index=self._random.getrandbits(_SEED_BITS)),
             self._connection.max_steps,
         )
         self._rules.is_query = True
@@ -410,6 +410,7 @@ class Transactions:
         try:
             self._connection.execute_own("commit")
         except sqlite3.Error as error:
+            self._foreign_keys.add_advice(error, self._foreign_keys.kept_parents)
             raise self._connection.explained(error) from error
 
     def _redo_uncommitted(self) -> None:

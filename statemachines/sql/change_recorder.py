@@ -23,6 +23,7 @@ from statemachines.sql.subscribers import (
     layout_id,
     old_and_new_columns,
 )
+from statemachines.sql.transaction_steps import GUARDED_ROWS_LEVEL
 from statemachines.sql.values import quoted
 from statemachines.sql.write_graph import (
     EXACT_CAPTURE_LEVEL,
@@ -74,10 +75,13 @@ class ChangeRecorder:
             self._inspect(db)
         elif not is_exact:
             self.forget_schema()
-        # SQLite fires delete triggers for replaced rows only if recursive triggers are on.
-        replaces = statement.replaces_rows and _may_write_recorded_table(db, statement.table.lower())
-        if is_exact and self._may_replace_indirectly and statement.table:
-            replaces |= self._replaces_indirectly(db, statement.table.lower())
+        # SQLite fires delete triggers for replaced rows only if recursive triggers are on. From level 12 on, the
+        # database sees to that.
+        replaces = False
+        if db.agreed_level < GUARDED_ROWS_LEVEL:
+            replaces = statement.replaces_rows and _may_write_recorded_table(db, statement.table.lower())
+            if is_exact and self._may_replace_indirectly and statement.table:
+                replaces |= self._replaces_indirectly(db, statement.table.lower())
         try:
             with db.recursive_triggers() if replaces else nullcontext():
                 return self._change_schema(db, sql, work) if statement.changes_schema else work()
@@ -333,11 +337,13 @@ def _layouts(db: Database, followed: set[str]) -> Iterator[tuple[str, int, list[
 def reject_hidden_replacements(db: Database, followed: set[str]) -> None:
     """Reject a schema that could replace rows of followed tables without recording their deletion.
 
-    Replaced rows fire triggers only if `ChangeRecorder.run` sees `replace` in the statement itself.
+    Below feature level 12, replaced rows fire triggers only if `replace` is in the statement itself.
 
     Raises:
         sqlite3.OperationalError: a followed table has `on conflict replace`, or a trigger replaces its rows.
     """
+    if db.agreed_level >= GUARDED_ROWS_LEVEL:
+        return
     for kind, name, sql in db.execute(
         "select type, name, sql from sqlite_schema where sql is not null"
     ).fetchall():

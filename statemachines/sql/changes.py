@@ -50,8 +50,8 @@ class Changes:
 
     Recording starts when a name first subscribes to a table. To start earlier, call `Sql.follow` with the name and
     the tables. The table `raftlog_subscribers` lists the subscribers and their positions, and `select count(*) from
-    raftlog_changes where layout` counts the changes that are still stored. You cannot follow virtual tables, tables
-    with more than 990 columns, or tables declared with `on conflict replace`. An updated row is limited to 8 MiB.
+    raftlog_changes where layout` counts the changes that are still stored. You cannot follow virtual tables, or tables
+    with more than 990 columns. An updated row is limited to 8 MiB.
 
     A subscriber that falls 50 million changes behind gets `ChangesLost`: call `Sql.unfollow`, reread the tables and
     subscribe again. If no node answers within the deadline, the loop raises `CallFailed`, and you can start it again.
@@ -73,13 +73,10 @@ class Changes:
     Following a table has these effects:
 
     - A change has the columns that its table had at the time.
-    - `or replace` reports each row that it removes. So if such a statement can write the table, it runs as with
-      SQLite's `recursive_triggers`: removed rows fire your delete triggers, and triggers can fire themselves. The
-      same holds if a trigger's `or replace` can reach the table through further triggers, and the table has a second
-      unique key or a primary key with a collation. A trigger that updates its own table then fails with `triggers
-      nested too deep`, unless `update of` excludes the columns that it sets. An upsert has none of these effects.
+    - The conflict policy `replace` reports each row that it removes, and fires the same triggers as without a
+      subscriber. If the table has delete triggers, or triggers that write it, such a statement is slower. It is
+      rejected if it can also delete rows from a table that has delete triggers and whose rows it replaces.
     - Each schema change recreates the triggers of all followed tables, and so takes longer with each table.
-    - Triggers that replace rows of the table are rejected, because SQLite would not report the removed rows.
     - `Sql.load` with `replace=True` reports all old rows as deleted, and all new rows as inserted.
     - A command may run five times `max_steps`, so that it can still update a million rows. All other requests wait
       for such a command. A table that its own `before update` or `before delete` triggers write takes about five

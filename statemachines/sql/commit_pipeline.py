@@ -113,7 +113,7 @@ class CommitPipeline:
             return self._next_dry_run()
         dry_run = db.begin_trial(db.context)
         for commit in self._commits.values():
-            runner = StepRunner(db, commit.transaction)
+            runner = StepRunner(db, commit.transaction, level=self._view.feature_level() or db.context.level)
             if db.run_trial(dry_run, partial(runner.first_changed, commit.steps)) is not None:
                 raise self.until_empty()
             dry_run = self._next_dry_run()

@@ -37,6 +37,7 @@ from statemachines.sql.link_commands import LinkedTables
 from statemachines.sql.open_transactions import OpenTransactions
 from statemachines.sql.subscribers import INTERNAL_TABLES
 from statemachines.sql.transaction_steps import (
+    GUARDED_ROWS_LEVEL,
     KEY_MODES_LEVEL,
     Step,
     StepAnswer,
@@ -121,7 +122,7 @@ class Rows(msgspec.Struct, array_like=True):
 
     @property
     def warnings(self) -> list[str]:
-        """Which tables lost how many rows, if the statement dropped a table that they refer to."""
+        """The references that a rename has failed to repair, after an earlier request has dropped their table."""
         return self.types[len(self.columns) :]  # a new field would change the recorded results of old logs
 
 
@@ -134,9 +135,7 @@ class Sql(LinkedTables):
     files do not. Writes with foreign keys off are slower, because each has its own SQLite transaction.
 
     A request cannot switch foreign keys halfway. If it needs both values, it runs no actions, and fails if that
-    breaks a reference or if `default_foreign_keys` is `off`. A drop whose actions change rows warns with the counts,
-    which omit the changes of triggers. The drivers issue a `RuntimeWarning` after the commit, the shell prints the
-    warning, and `execute` returns it in `Rows.warnings`.
+    breaks a reference or if `default_foreign_keys` is `off`.
 
     The leader first tries a costly write, which doubles its time there, and fails the request if the write exceeds
     `max_query_temp_bytes`. A write is costly if it has `select` or `update ... from`, builds an index, or may fire a
@@ -156,24 +155,15 @@ class Sql(LinkedTables):
     def execute(self, statements: list[Statement]) -> list[Rows]:
         """Run statements in one transaction, and return the result of each.
 
-        If the statements include `pragma foreign_keys = off` or rebuild a table, foreign keys are checked only at
-        the end, and no foreign key actions run. Dropping a table permanently does run actions such as `on delete
-        cascade`, and reports them in `Rows.warnings`. After `pragma foreign_keys`, a drop acts as in SQLite,
-        except that a table which a rename replaces never loses its referring rows.
+        Unless you have turned foreign keys on yourself, `drop table` and the conflict policy `replace` run no actions
+        such as `on delete cascade`. The referring rows stay, and the request fails if they lack their parent at its
+        end. After `pragma foreign_keys = off`, a drop may leave such rows. After `pragma foreign_keys = on`, the
+        actions run as in SQLite, except that a table which a rename replaces never loses its referring rows.
 
-        The commit of a rebuild fails if the new table lacks a referenced key, or if you rename the original before
-        you drop it. In a driver's transaction, the rename fails if you have read the referring rows since the drop.
-        With foreign keys explicitly on, a key with `restrict` or no action also fails there, as in SQLite.
-
-        If a rebuild arrives in separate requests and you have chosen nothing, `drop table person` looks for the copy:
-
-        - A table with a name such as `person_new` or `_alembic_tmp_person`, the same values in half of its columns,
-          and every referenced key is the copy. The referring rows stay, and their references are broken until you
-          rename the copy.
-        - If another table was filled with `select ... from person`, the drop fails, deletes nothing, and asks for the
-          pragma. Child tables, virtual tables, summaries such as `count` or `sum`, and empty or single results with
-          other columns do not count.
-        - Otherwise the drop runs the actions, and warns. So turn foreign keys off for pandas' `if_exists="replace"`.
+        If the statements rebuild a table, foreign keys are checked only at the end. The request fails if the new table
+        lacks a referenced key, or if you rename the original before you drop it. With foreign keys explicitly on, a
+        driver's transaction also fails if you read the referring rows between the drop and the rename, or if a key has
+        `restrict` or no action.
         """
         self._apply_foreign_key_pragmas(statements)
         return self._run(statements)
@@ -203,25 +193,21 @@ class Sql(LinkedTables):
 
         Return the number of rows that the last write changed, and the last inserted id.
 
-        Foreign keys are checked at the end, and no foreign key actions run. The exception is a script that
-        permanently drops a referenced table and does not turn foreign keys off: such a script runs with actions
-        like `on delete cascade`. So does any script that drops such a table after `pragma foreign_keys = on`.
+        Foreign keys are checked at the end. With `replace`, no foreign key actions run.
         """
         if self.db.level < _IN_ORDER_LEVEL:
             return self._load_tables_first(script, replace=replace)
         number = 1
         try:
-            drops = not replace and self.db.classify(script).contains("drop")
-            if not (drops and self._drops_with_keys_on(script)):
-                if drops and self._allow_cascade(self.db.statements(script)):
-                    self.db.defer_foreign_keys()
-                self.db.suspend_foreign_keys()
+            if self.db.level < GUARDED_ROWS_LEVEL and not replace:
+                self._prepare_cascading_load(script)
             if replace:
+                self.db.suspend_foreign_keys()
                 self._record_removal()
                 self.db.reset_header()
             while replace and (user_object := self.db.execute(_USER_OBJECTS).fetchone()):
                 self.db.execute(f"drop {user_object[0]} {quoted(user_object[1])}")
-            for number, statement in self.db.script(script, sets_header=True):  # noqa: B007 - used by the handler
+            for number, statement in self.db.script(script, sets_header=True, checks_at_end=True):  # noqa: B007 - used by the handler
                 self.db.execute(statement).close()
             changes, last_id = self.db.execute("select changes(), last_insert_rowid()").fetchone()
             return Rows([], [], changes, last_id, self.db.pop_drop_warnings())
@@ -242,10 +228,14 @@ class Sql(LinkedTables):
         self.db.declare_key_mode(transaction.key_mode_in(self.db))
         if not transaction.foreign_keys:
             self.db.suspend_foreign_keys()
-        elif not self.db.key_mode and any(
-            self.db.drops_parent(step.sql)
-            for step in steps
-            if step.digest is None and self.db.classify(step.sql).contains("drop")
+        elif (
+            self.db.level < GUARDED_ROWS_LEVEL
+            and not self.db.key_mode
+            and any(
+                self.db.drops_parent(step.sql)
+                for step in steps
+                if step.digest is None and self.db.classify(step.sql).contains("drop")
+            )
         ):
             self._allow_cascade(step.sql for step in steps)
             self.db.suspend_foreign_keys()
@@ -512,6 +502,14 @@ class Sql(LinkedTables):
         """Call `Database.allow_cascade` if the feature level permits it, and otherwise return False."""
         return self.db.level >= _DROP_CASCADES_LEVEL and self.db.allow_cascade(statements)
 
+    def _prepare_cascading_load(self, script: str) -> None:
+        """Handle foreign keys for `load` as below `GUARDED_ROWS_LEVEL`, where only a drop has run actions."""
+        drops = self.db.classify(script).contains("drop")
+        if not (drops and self._drops_with_keys_on(script)):
+            if drops and self._allow_cascade(self.db.statements(script)):
+                self.db.defer_foreign_keys()
+            self.db.suspend_foreign_keys()
+
     def _drops_with_keys_on(self, script: str) -> bool:
         """Apply a script's pragmas, and return whether it may drop a referenced table with foreign keys on."""
         if self.db.level < KEY_MODES_LEVEL:
@@ -554,7 +552,8 @@ class Sql(LinkedTables):
         ):
             try:
                 texts = [text for statement in statements for text in self.db.statements(statement.sql)]
-                self._allow_cascade(texts)
+                if self.db.level < GUARDED_ROWS_LEVEL:
+                    self._allow_cascade(texts)
                 self.db.follow_foreign_key_pragmas(texts, keep_rows=True)
             except sqlite3.Error as error:
                 raise SqlError(str(error), 0) from error
@@ -627,7 +626,11 @@ def add_part(db: Database, transaction: int, part: int, steps: Sequence[Step], n
     if not _has_parts_table(db):
         db.execute(_PARTS_TABLE)
     db.execute("delete from raftlog_parts where sent_at < ?", (now - _PART_LIFETIME_MICROSECONDS,))
-    row = transaction, part, now, msgspec.msgpack.encode(steps)
+    # Earlier releases store no `time`, and all replicas must store the same bytes.
+    stored = (
+        steps if db.level >= GUARDED_ROWS_LEVEL else [msgspec.structs.astuple(step)[:6] for step in steps]
+    )
+    row = transaction, part, now, msgspec.msgpack.encode(stored)
     db.execute("insert or replace into raftlog_parts values (?, ?, ?, ?)", row)
 
 

@@ -47,6 +47,7 @@ from raftlog import (
 from statemachines.sql.commit_pipeline import CommitPipeline, QueuedCommit
 from statemachines.sql.errors import Outdated, StepsNeeded
 from statemachines.sql.transaction_steps import (
+    GUARDED_ROWS_LEVEL,
     KEY_MODES_LEVEL,
     Failure,
     Step,
@@ -419,15 +420,15 @@ class OpenTransactions:
     def _write(self, txn: _OpenTransaction, step: Step) -> StepAnswer:
         """Run a statement in the transaction's dry run."""
         db = self._db
-        # A transaction that rebuilds a referenced table must keep the rows that refer to it. The `drop table` does not
-        # show whether a rebuild follows, so it runs as in SQLite, and the transaction is repeated without foreign keys
-        # once the table is created again. A drop that fails may be part of a rebuild too: the commit decides.
-        # Foreign keys that the program has turned on stay on, and only the drop of a replaced table runs no actions.
+        # A transaction that rebuilds a referenced table is repeated without foreign keys, unless the program has turned
+        # them on. From level 12 on, only `legacy_alter_table` needs that: SQLite ignores it for foreign keys that are
+        # on. Below, a drop runs its actions, and a drop that fails may be part of a rebuild too: the commit decides.
         drops_parent = False
         if (
             txn.transaction.foreign_keys
             and SqlStatement.of(step.sql).changes_schema
             and not (self._level >= KEY_MODES_LEVEL and txn.transaction.key_mode_in(db))
+            and (self._level < GUARDED_ROWS_LEVEL or _may_rename_without_references(txn))
         ):
             earlier_sql = [earlier.sql for earlier in txn.steps]
             drops_parent = self._in_dry_run(txn, partial(db.drops_parent, step.sql))
@@ -465,7 +466,7 @@ class OpenTransactions:
         else:
             txn.dry_run = db.begin_trial(db.context, foreign_keys=txn.transaction.foreign_keys)
         if self._level >= _REPLACEMENTS_LEVEL:
-            db.watch_drops(txn.dry_run, txn.replaced_drops, txn.transaction.key_mode_in(db))
+            db.watch_drops(txn.dry_run, txn.replaced_drops, txn.transaction.key_mode_in(db), self._level)
         txn.runner = self._new_runner(db, txn, reads=False)
         if not txn.steps:
             return
@@ -507,6 +508,11 @@ class OpenTransactions:
         assert txn.runner is not None, "the transaction must have begun to read or write"
         if (number := txn.runner.first_changed(txn.steps)) is not None:
             raise Outdated(number)
+
+
+def _may_rename_without_references(txn: _OpenTransaction) -> bool:
+    pragmas = (SqlStatement.of(step.sql).pragma[0] for step in txn.steps)
+    return "legacy_alter_table" in (*txn.transaction.pragmas, *pragmas)
 
 
 def _turn_foreign_keys_off(txn: _OpenTransaction) -> None:

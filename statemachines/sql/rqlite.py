@@ -14,8 +14,7 @@ you connect. pyrqlite's rollback undoes nothing, and only a unique key prevents 
 These details differ from rqlite, in addition to those that `raftlog docs sql-drivers#rqlite` lists:
 
 - Statements of more than 1 MiB get status 413.
-- `?foreign_keys=on` or `off` chooses for one request. Unless you choose, dropping a table runs `on delete cascade`,
-  and the response lists the lost rows in `warnings`.
+- `?foreign_keys=on` or `off` chooses for one request.
 - `ATTACH` and most pragmas that set a value are rejected. `BEGIN` and `COMMIT` work only in `/db/load`.
 - A queued write responds only after it is committed.
 - `/status` and `/readyz` are raftlog's own. The command line replaces `/boot`, `/remove`, `/snapshot`, `/reap` and
@@ -24,8 +23,7 @@ These details differ from rqlite, in addition to those that `raftlog docs sql-dr
 - A queued write that fails is reported in `results`.
 - A write that returns rows reports the types of its values, not those of its columns.
 - `timings` reports the time of the whole request.
-- `pragma foreign_keys` lasts for its request. `/db/load` checks references at the end, and runs foreign key
-  actions only if the script drops a referenced table without recreating it.
+- `pragma foreign_keys` lasts for its request. `/db/load` checks references at the end.
 """
 
 import asyncio
@@ -271,7 +269,7 @@ def _for_commands(node: FrontEndNode, request: web.Request, timeout: float) -> F
 
 
 def _level(request: web.Request) -> Level:
-    name = request.query.get("level", "weak").lower()
+    name = request.query.get("level", "linearizable").lower()
     if name == "none" and "freshness" in request.query:
         return Level.bounded(_seconds(request, "freshness", 0))
     if name not in _LEVELS:

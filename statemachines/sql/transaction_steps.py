@@ -24,6 +24,8 @@ _ORDERED_LEVEL = 9
 """The feature level from which digests cover the order of rows, and the pages of a result share their random values."""
 KEY_MODES_LEVEL: Final = 10
 """The feature level from which `drop table` obeys `pragma foreign_keys`."""
+GUARDED_ROWS_LEVEL: Final = 12
+"""The feature level from which `replace` and drops run no foreign key actions that the program has not asked for."""
 CHANGE_VERBS: Final = ("insert", "update", "delete", "replace")
 OFF: Final = frozenset(("off", "0", "no", "false"))
 """The values that turn a pragma off."""
@@ -51,7 +53,7 @@ class Transaction(msgspec.Struct, array_like=True, frozen=True):
     id: int
     """A random number that the client generates. It also seeds SQL's `random()`."""
     time: int
-    """The value of `current_timestamp` and similar functions, in microseconds since 1970."""
+    """The value of `current_timestamp` and similar functions, in microseconds since 1970, without `Step.time`."""
     foreign_keys: bool = True
     """False acts like `pragma foreign_keys = off`, except that references are still checked at the commit."""
     mode: Literal["deferred", "immediate", "concurrent"] = "deferred"
@@ -94,6 +96,8 @@ class Step(msgspec.Struct, array_like=True, frozen=True):
     """Whether the result should include the declared column types."""
     skip: int = 0
     """The number of rows to skip, because earlier responses contained them."""
+    time: int = 0
+    """The statement's own `Transaction.time`, or 0. Ignored below feature level 12."""
 
 
 class Failure(msgspec.Struct, array_like=True, frozen=True):
@@ -222,8 +226,10 @@ class StepRunner:
         is_ordered = self._level >= _ORDERED_LEVEL and (step.digest is None or step.digest < 0)
         # Each page runs the whole statement again, so all pages need the same random values.
         ordinal = self._first_pages.get(step.sql, number) if step.skip and is_ordered else number
-        # Time and random values derive from the transaction, so that the commit reproduces the dry run.
-        with self._db.drawing(self._transaction.time, self._transaction.id, ordinal, self._pragmas):
+        # Time and random values come from the client, so that the commit reproduces the dry run.
+        transaction, db = self._transaction, self._db
+        time = step.time if step.time and self._level >= GUARDED_ROWS_LEVEL else transaction.time
+        with db.drawing(time, transaction.id, ordinal, self._pragmas, transaction.key_mode_in(db)):
             try:
                 answer = self._run(step, is_ordered)
             except (sqlite3.Error, sqlite3.Warning, ValueError, OverflowError) as error:

@@ -74,7 +74,7 @@ class ClassVersions:
         position = self._factory_index(version)
         is_newest = position == len(self._factories) - 1
         machine = unused if unused is not None and is_newest else self._create(self._factories[position][1])
-        manage(machine, level)
+        _reach_feature_level(machine, level)
         _reach_version(machine, version)
         return machine
 

@@ -25,11 +25,10 @@ Statements and pragmas differ from `sqlite3` in these ways:
   rows.
 - In SQLAlchemy, the pragma works until the transaction first changes rows, as with `sqlite3`. If the pragma changes
   the value after a `drop table`, it commits the statements so far.
-- Unless foreign keys are off, `drop table` runs foreign key actions, except when you are rebuilding the table. The
-  commit then issues a `RuntimeWarning` with the numbers of lost rows.
+- Unless you turn foreign keys on yourself, `or replace` and `drop table` run no foreign key actions. If that leaves a
+  row without its parent, the statement or the commit fails.
 - A connection that reads the default of `pragma foreign_keys`, turns it off and restores `on`, as sqlite-utils does,
   counts as having chosen nothing.
-- The seed of `random()` and the value of `current_timestamp` are fixed when the transaction begins.
 - In triggers, views and schema statements, `changes()` and `last_insert_rowid()` see only the current transaction. So
   does `changes()` in `executemany`.
 - `total_changes()` and `sqlite_version()` are rejected in triggers, views and schema statements.

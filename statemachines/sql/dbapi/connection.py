@@ -41,7 +41,7 @@ from raftlog import (
 from statemachines.sql.dbapi.case_sensitive_like import replace_like, restore_like
 from statemachines.sql.dbapi.cursor import Convert, Cursor
 from statemachines.sql.dbapi.errors import add_code, to_operational_error
-from statemachines.sql.dbapi.functions import RegisteredFunctions
+from statemachines.sql.dbapi.functions import DEFINITIONS, RegisteredFunctions
 from statemachines.sql.dbapi.parameters import Parameters
 from statemachines.sql.dbapi.pragmas import FLAGS, LocalPragmas, is_local, parse_flag
 from statemachines.sql.dbapi.shared_clients import CLIENTS
@@ -147,7 +147,7 @@ class Connection:
     - `iterdump`, `serialize` and `backup` copy the database into memory and renumber implicit rowids.
     - The target of `backup` must be an `sqlite3` connection.
     - `set_trace_callback` reports placeholders instead of values, and omits implicit `BEGIN` and `COMMIT`.
-    - Registered functions and collations never run.
+    - Registered functions and collations never run: a statement that needs one fails.
     - `set_authorizer`, `set_progress_handler`, `interrupt`, `setlimit`, `blobopen` and `deserialize` raise
       `NotSupportedError`.
     - `load_extension`, `enable_load_extension`, `getconfig` and `setconfig` do not exist.
@@ -374,14 +374,11 @@ class Connection:
     def create_function(
         self, name: str, narg: int = -1, func: object = None, *, deterministic: bool = False
     ) -> None:
-        """Accept a function, which is never called: statements use the nodes' function of that name, or fail.
+        """Accept a function, which is never called. A statement that may use it fails, unless the nodes have it too.
 
-        `raftlog.SqlFunction` installs a function on the nodes. The name of a function that is built into SQLite
-        causes a `RuntimeWarning`.
-
-        The functions that raftlog adds replace yours without a warning: Django's functions, `regexp`, `percentile`,
-        `uuid4`, `date_part` and `date_trunc`. sqlite-utils' `convert` and FTS4 ranking need their functions on the
-        nodes.
+        `raftlog.SqlFunction` installs a function on the nodes, but cannot replace a built-in function such as `lower`
+        or `regexp`. The nodes already have the functions that Django, SQLAlchemy, peewee, MLflow and Airflow register.
+        sqlite-utils' `convert` and FTS4 ranking need their functions on the nodes.
         """
         self.check()
         self._functions.register("function", name, func)
@@ -397,7 +394,7 @@ class Connection:
         self._functions.register("function", name, aggregate_class)
 
     def create_collation(self, name: str, compare: object, /) -> None:
-        """Accept a collation, which is never called: the nodes have only SQLite's built-in collations."""
+        """Accept a collation, which is never called: a statement that may use it fails."""
         self.check()
         self._functions.register("collation", name, compare)
 
@@ -474,7 +471,6 @@ class Connection:
             if self._transaction is not None or self._autocommit is True:
                 return False
             if self._autocommit is False:
-                # Not right after the previous commit: `current_timestamp` is fixed when the transaction begins.
                 self._begin("deferred")
             elif self.isolation_level is not None and classify(sql).changes_rows:
                 self._begin((self.isolation_level or "deferred").lower())
@@ -722,6 +718,7 @@ class Connection:
                 return StepAnswer(["foreign_keys"], [[int(self._read_foreign_keys())]], -1, 0)
             self._set_foreign_keys(on=kind.foreign_keys not in OFF)
             return empty_result
+        self._functions.check(step.sql, self._read_definitions)
         self._has_dropped |= kind.verb == "drop" and SqlScript.words(step.sql)[1:2] == ["table"]
         keeps_children = self._expects_keys_off and kind.verb == "drop" and self._may_cascade(step.sql)
         if kind.verb == "savepoint" and self._transaction is None:
@@ -754,6 +751,10 @@ class Connection:
     @property
     def _foreign_keys(self) -> bool:
         return self._key_mode in ("", "on")
+
+    def _read_definitions(self) -> list[Any]:
+        """Return the committed schema. What the open transaction adds has passed the same check as a statement."""
+        return self._run_paged(Step(DEFINITIONS)).rows
 
     def _read_foreign_keys(self) -> bool:
         """Return the value of `pragma foreign_keys`. Migration tools restore the value that they have read."""

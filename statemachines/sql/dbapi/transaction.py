@@ -276,7 +276,8 @@ class ClientTransaction:
         )
 
     def run_paged(self, step: Step) -> StepAnswer:
-        """Run a statement, and fetch all pages of its result."""
+        """Run a statement at the present time, and fetch all pages of its result."""
+        step = msgspec.structs.replace(step, time=time.time_ns() // 1000)
         answer = page = self.run(step)
         while page.more:
             page = self.run(msgspec.structs.replace(step, skip=len(answer.rows)))

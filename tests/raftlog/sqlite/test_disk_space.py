@@ -87,7 +87,7 @@ WRITES = {
     "trigger": execute("insert into switch values (1)"),
     "cascade": execute("delete from parent"),
     "drop": execute("drop table t"),
-    "drop-parent": execute("drop table parent"),
+    "drop-parent": execute("pragma foreign_keys = on; drop table parent"),
     "blob": execute("insert into t (extra) values (zeroblob(8000000))"),
     "each": (Sql.execute_each, [Statement("nonsense"), Statement(UPDATE)]),
     "script": (Sql.load, f"begin; {UPDATE}; commit"),

@@ -1,4 +1,4 @@
-"""`drop table` obeys what its caller said about foreign keys, and warns of the rows that it removes."""
+"""`drop table` obeys what its caller said about foreign keys, and runs no actions if the caller said nothing."""
 
 import sqlite3
 from contextlib import closing, nullcontext
@@ -7,6 +7,7 @@ import msgspec
 import pytest
 
 from raftlog import Context, SqlMachine, command, encode_call
+from raftlog.core.versions import LEVEL
 from raftlog.machine.applying.class_versions import ClassVersions
 from statemachines.sql import Sql, SqlError, Statement
 from statemachines.sql.script_runner import ScriptRunner, StatementRejected
@@ -25,6 +26,7 @@ SCHEMA = """
 COUNTS = "select count(*), (select count(*) from reply), (select count(owner) from pet) from post"
 KEPT, LOST = (2, 1, 1), (0, 0, 0)
 LOSSES = "pet lost 1 reference in owner, post lost 2 rows, reply lost 1 row"
+REJECTIONS = (sqlite3.IntegrityError, SqlError, StatementRejected)
 DROP = "drop table person"
 REBUILD = f"""create table person_new (id integer primary key, name); insert into person_new select * from person;
     {DROP}; alter table person_new rename to person"""
@@ -72,9 +74,51 @@ ENTRANCES = {
 }
 
 
-def expected_warning(entrance, *, has_losses):
-    is_issued = has_losses and entrance in ("driver", "transaction")
-    return pytest.warns(RuntimeWarning, match=LOSSES) if is_issued else nullcontext()
+@pytest.mark.parametrize("entrance", ENTRANCES)
+@pytest.mark.parametrize("script", ["plain", "saved", "replace"])
+def test_a_drop_without_a_pragma_is_rejected_with_the_settings(client, entrance, script):
+    with pytest.raises(REJECTIONS, match=r"foreign_keys = off.*foreign_keys = on"):
+        ENTRANCES[entrance](client, "", SCRIPTS[script])
+    assert counts(client) == KEPT
+
+
+@pytest.mark.parametrize("entrance", ENTRANCES)
+@pytest.mark.parametrize(
+    "script",
+    [
+        f"delete from person; {DROP}",
+        f"{REBUILD}; delete from person",
+        "drop table if exists t; create table t (x); delete from person",
+    ],
+)
+def test_a_delete_next_to_a_drop_runs_its_actions(client, entrance, script):
+    if entrance == "driver" and REBUILD in script:
+        script = f"begin; {script}; commit"
+    ENTRANCES[entrance](client, "", script)
+    assert counts(client) == LOST
+
+
+@pytest.mark.parametrize("entrance", ENTRANCES)
+@pytest.mark.parametrize(
+    "pragma, expected",
+    [("", KEPT), ("pragma foreign_keys = off;", KEPT), ("pragma foreign_keys = on;", LOST)],
+)
+def test_replacing_rows_runs_actions_only_after_the_pragma(client, entrance, pragma, expected):
+    ENTRANCES[entrance](client, pragma, "replace into person values (1, 'anna'), (2, 'bo')")
+    assert counts(client) == expected
+
+
+def test_replacing_rows_runs_actions_in_a_log_of_level_11(client):
+    client.use_level(11)
+    ENTRANCES["execute"](client, "", "replace into person values (1, 'anna'), (2, 'bo')")
+    assert counts(client) == LOST
+
+
+def test_replacing_a_row_by_another_key_is_rejected_with_the_settings(client):
+    ENTRANCES["execute"](client, "", "create unique index names on person (name)")
+    with pytest.raises(sqlite3.IntegrityError, match=r"foreign_keys = on.*foreign_keys=off"):
+        connect(client).execute("replace into person values (3, 'ann')")
+    assert counts(client) == KEPT
 
 
 @pytest.mark.parametrize("entrance", ENTRANCES)
@@ -85,8 +129,7 @@ def expected_warning(entrance, *, has_losses):
 )
 def test_a_drop_after_the_pragma_acts_as_in_sqlite(client, entrance, script, value):
     pragma = f"pragma foreign_keys = {value};"
-    with expected_warning(entrance, has_losses=value == "on"):
-        ENTRANCES[entrance](client, pragma, SCRIPTS[script])
+    ENTRANCES[entrance](client, pragma, SCRIPTS[script])
     with closing(sqlite3.connect(":memory:")) as original:
         original.executescript(f"{SCHEMA}; {pragma} {SCRIPTS[script]}")
         assert counts(client) == original.execute(COUNTS).fetchone()
@@ -103,8 +146,7 @@ def test_the_setting_speaks_for_callers_without_a_pragma(client, entrance, value
     client.replicas[0] = Sql()
     client.replicas[0].db.replace(chunks)
     assert connect(client).execute("pragma foreign_keys").fetchone() == (value == "on",)
-    with expected_warning(entrance, has_losses=expected == LOST):
-        ENTRANCES[entrance](client, pragma, SCRIPTS["saved"])
+    ENTRANCES[entrance](client, pragma, SCRIPTS["saved"])
     assert counts(client) == expected
 
 
@@ -154,7 +196,8 @@ def test_the_pragma_works_where_sqlite3_would_have_begun_no_transaction(client):
 
 
 @pytest.mark.parametrize("entrance", ["driver", "transaction"])
-def test_the_driver_warns_of_lost_rows(client, entrance):
+def test_the_driver_warns_of_lost_rows_at_level_11(client, entrance):
+    client.use_level(11)
     with pytest.warns(RuntimeWarning, match=LOSSES):
         ENTRANCES[entrance](client, "", DROP)
     assert counts(client) == LOST
@@ -175,7 +218,8 @@ def test_a_transaction_that_loses_nothing_has_no_warning(client, script):
     ],
     ids=["shell", "load", "execute_each"],
 )
-def test_a_request_returns_the_warning(client, drop):
+def test_a_request_of_level_11_returns_the_warning(client, drop):
+    client.use_level(11)
     [warning] = drop(client)
     assert LOSSES in warning
 
@@ -206,6 +250,14 @@ def test_an_initial_state_that_needs_level_10_stays_the_same():
     assert Seeded().db.execute(COUNTS).fetchone() == LOST
 
 
+@pytest.mark.parametrize("level, expected", [(11, LOST), (LEVEL, KEPT)])
+def test_the_first_migrations_follow_the_level_at_which_their_log_began(level, expected):
+    class Seeded(SqlMachine):
+        migrations = (SCHEMA, "replace into person values (1, 'anna'), (2, 'bo')")
+
+    assert ClassVersions(Seeded).new_machine(2, level).db.execute(COUNTS).fetchone() == expected
+
+
 class Blog(SqlMachine):
     migrations = (SCHEMA,)
 
@@ -214,16 +266,28 @@ class Blog(SqlMachine):
         for sql in script.split(";"):
             self.db.execute(sql)
 
+    @command
+    def rename_all(self) -> list[int]:
+        replace = "replace into person values (?, 'x') returning id"
+        ids = self.db.execute("select (select id from person where id = author) from post")
+        return [self.db.execute(replace, row).fetchone()[0] for row in ids]
 
-@pytest.mark.parametrize("value, expected", [("", LOST), ("= on", LOST), ("= off", KEPT)])
-def test_a_command_of_a_class_obeys_the_pragma_and_logs_its_losses(caplog, value, expected):
+
+@pytest.mark.parametrize("value, expected", [("", KEPT), ("= on", LOST), ("= off", KEPT)])
+def test_a_command_of_a_class_obeys_the_pragma(value, expected):
     blog = Blog()
-    blog.run(f"pragma foreign_keys {value}; {DROP}")
+    with nullcontext() if value else pytest.raises(sqlite3.IntegrityError, match="foreign_keys = on"):
+        blog.run(f"pragma foreign_keys {value}; {DROP}")
     assert blog.db.execute(COUNTS).fetchone() == expected
-    assert (LOSSES in caplog.text) == (expected == LOST)
 
 
-@pytest.mark.parametrize("level", [9, 10, 11])
+def test_a_command_may_replace_rows_while_it_reads():
+    blog = Blog()
+    assert blog.rename_all() == [1, 2]
+    assert blog.db.execute(COUNTS).fetchone() == KEPT
+
+
+@pytest.mark.parametrize("level", [9, 10, 11, LEVEL])
 @pytest.mark.parametrize("value, script", [("on", REBUILD), ("off", DROP)])
 def test_a_migration_obeys_the_pragma_from_level_10_on(level, value, script):
     class Newer(SqlMachine):

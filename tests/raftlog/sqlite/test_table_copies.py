@@ -1,15 +1,12 @@
-"""A rebuild whose steps arrive one by one keeps the child rows, and a plain drop still cascades."""
+"""In logs up to level 11, a rebuild whose steps arrive one by one keeps the child rows, and a plain drop cascades."""
 
 import sqlite3
 from contextlib import closing
-from functools import partial
 
 import pytest
 
-from raftlog import Context
 from raftlog.sqlite.legacy_table_copies import find_copy
 from statemachines.sql import Sql, SqlError, Statement
-from tests.statemachines.sql import in_process_client
 from tests.statemachines.sql.in_process_client import LocalClient, connect
 
 SCHEMA = """
@@ -35,6 +32,7 @@ REWRITTEN = (
 @pytest.fixture
 def client():
     client = LocalClient(replicas=1)
+    client.use_level(11)
     connect(client).executescript(SCHEMA)
     return client
 
@@ -53,11 +51,6 @@ def run(request, client):
                 client.call(getattr(Sql, request.param), sql if request.param == "load" else [Statement(sql)])
 
     return run
-
-
-def use_level(client, monkeypatch, level):
-    monkeypatch.setattr(in_process_client, "Context", partial(Context, level=level))
-    client.call(Sql.execute, [])  # dry runs have the level of the last command
 
 
 def references(client):
@@ -156,13 +149,13 @@ def test_a_rebuild_keeps_the_references_if_alembic_truncates_the_name_of_the_cop
         ),
     ],
 )
-def test_a_doubtful_drop_fails_with_advice_that_works(client, run, script, monkeypatch):
-    use_level(client, monkeypatch, 9)
+def test_a_doubtful_drop_fails_with_advice_that_works(client, run, script):
+    client.use_level(9)
     run(script)
     with pytest.raises((sqlite3.IntegrityError, SqlError), match=r"copy of person\. To rebuild"):
         run("drop table person")
     assert references(client) == 3
-    use_level(client, monkeypatch, 10)
+    client.use_level(10)
     if "select" in script and "count(author)" not in script:  # the other tables merely resemble the original
         with pytest.raises((sqlite3.IntegrityError, SqlError), match=r"copy of person.*foreign_keys = on"):
             run("drop table person")
@@ -174,8 +167,8 @@ def test_a_doubtful_drop_fails_with_advice_that_works(client, run, script, monke
 
 
 @pytest.mark.parametrize("autocommit", [True, False])
-def test_a_drop_with_foreign_keys_off_deletes_nothing_even_without_a_copy(client, autocommit, monkeypatch):
-    use_level(client, monkeypatch, 9)
+def test_a_drop_with_foreign_keys_off_deletes_nothing_even_without_a_copy(client, autocommit):
+    client.use_level(9)
     connection = connect(client, autocommit=autocommit)
     connection.execute("pragma foreign_keys = off")
     for send in (connection.execute, connection.executescript):
@@ -238,8 +231,8 @@ def test_a_copy_may_be_older_than_its_original(client, run):
     assert references(client) == 3
 
 
-def test_an_older_table_with_the_same_columns_and_texts_is_a_copy(client, run, monkeypatch):
-    use_level(client, monkeypatch, 9)
+def test_an_older_table_with_the_same_columns_and_texts_is_a_copy(client, run):
+    client.use_level(9)
     for table in ("cities", "town"):
         run(f"create table {table} (id integer primary key, name, size)")
         run(f"insert into {table} (name) values ('Bern'), ('Graz'), ('Lyon')")
@@ -302,7 +295,7 @@ def test_a_transaction_that_has_seen_the_cascade_gets_advice_instead_of_a_confli
     assert references(client) == 3
 
 
-def test_a_log_below_level_9_replays_with_its_cascade(client, run, monkeypatch):
-    use_level(client, monkeypatch, 8)
+def test_a_log_below_level_9_replays_with_its_cascade(client, run):
+    client.use_level(8)
     run(FILLED.format("person_new") + "; drop table person")
     assert references(client) == 0

@@ -1,4 +1,4 @@
-"""The drop of a table that a rename replaces keeps the referring rows, and every other drop reports its losses."""
+"""The drop of a table that a rename replaces keeps the referring rows, even with foreign keys turned on."""
 
 import sqlite3
 from contextlib import closing, suppress
@@ -188,7 +188,7 @@ def prepare(entrance, schema, statements):
     versions = ClassVersions(Migrated)
     machine = versions.new_machine(1)
     if entrance == "command":
-        return machine.db, lambda: machine.run(statements)
+        return machine.db, lambda: machine.run([ON, *statements])
     return machine.db, lambda: versions.migrate(machine, 2, LEVEL)
 
 
@@ -323,10 +323,9 @@ def test_a_script_sees_the_rows_between_its_drop_and_its_rename(entrance, action
     assert content(client.machine.db) == {"person": [(1,), (2,)], "post": [(1,), (2,)]}
 
 
-@pytest.mark.parametrize("pragma", ["", ON])
-def test_a_transaction_that_has_seen_the_actions_is_rolled_back(pragma):
+def test_a_transaction_that_has_seen_the_actions_is_rolled_back():
     connection = connect(client := loaded())
-    for sql in (pragma, "begin", DROP, "select * from post"):
+    for sql in (ON, "begin", DROP, "select * from post"):
         connection.execute(sql)
     with pytest.raises(sqlite3.OperationalError, match=r"result of `select \* from post`.* was undone"):
         connection.execute(RENAME)
@@ -377,9 +376,12 @@ def test_a_rebuild_tolerates_references_that_were_broken_before():
         f"{DROP}; create table person (id integer primary key); {DROP}; {RENAME}; savepoint s; rollback to s",
     ],
 )
-def test_a_plain_drop_next_to_a_rebuild_cascades_and_warns_once(script):
+def test_a_plain_drop_next_to_a_rebuild_cascades(script):
+    in_transaction(client := loaded(), script.split("; "))
+    assert posts(client) == 0
+    (client := loaded()).use_level(11)
     with pytest.warns(RuntimeWarning, match="post lost 2 rows") as warnings:
-        in_transaction(client := loaded(), script.split("; "))
+        in_transaction(client, script.split("; "))
     assert (posts(client), len(warnings)) == (0, 1)
 
 
@@ -388,8 +390,7 @@ def test_a_failed_rename_replaces_nothing():
     for sql in (ON, "begin", DROP, "alter table missing rename to person"):
         with suppress(sqlite3.OperationalError):
             connection.execute(sql)
-    with pytest.warns(RuntimeWarning, match="post lost 2 rows"):
-        connection.commit()
+    connection.commit()
     assert posts(client) == 0
 
 
@@ -397,10 +398,11 @@ def test_a_rename_that_the_script_rolls_back_replaces_nothing():
     assert SqlScript.replacements([DROP, "begin", RENAME, "rollback"]) == []
 
 
-def test_the_warning_counts_references_that_were_set_to_a_default():
+def test_the_warning_of_level_11_counts_references_that_were_set_to_a_default():
     client = loaded(f"""{SCHEMA};
         create table shelf (id integer primary key, owner references person on delete cascade);
         create table book (shelf default 0 references shelf on delete set default);
         insert into shelf values (0, null), (1, 1); insert into book values (0), (1), (1)""")
+    client.use_level(11)
     [note] = in_shell(client, [DROP])
     assert "book lost 2 references in shelf" in note

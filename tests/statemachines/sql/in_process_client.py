@@ -13,14 +13,19 @@ from statemachines.sql.write_lock import LEASE_WAIT_SECONDS
 class LocalClient:
     """Commands get indexes as in a log. `replicas` apply the same commands, and get no queries."""
 
-    def __init__(self, folder: Path | None = None, replicas: int = 0) -> None:
-        self.machine = Sql()
+    def __init__(self, folder: Path | None = None, replicas: int = 0, machine: type[Sql] = Sql) -> None:
+        self.machine = machine()
         if folder is not None:
             self.machine.use_scratch_folder(folder)
-        self.replicas = [Sql() for _ in range(replicas)]
+        self.replicas = [machine() for _ in range(replicas)]
         self._index = itertools.count(1)
+        self._level: dict[str, int] = {}
         self.commands = self.queries = 0
         self.before_query: Callable[[int], object] = lambda number: None
+
+    def use_level(self, level: int) -> None:
+        self._level = {"level": level}
+        self.call(Sql.execute, [])  # dry runs have the level of the last command
 
     def options(self, **_: Any) -> "LocalClient":
         return self
@@ -43,7 +48,7 @@ class LocalClient:
             self.commands += 1
             index = next(self._index)
             results = [
-                each.apply(body, Context(index=index, log_time=index))
+                each.apply(body, Context(index=index, log_time=index, **self._level))
                 for each in (self.machine, *self.replicas)
             ]
             result = results[0]

@@ -106,7 +106,7 @@ def test_a_row_that_an_inherited_replace_removes_is_deleted(client: LocalClient,
 def test_a_cascade_from_a_replaced_row_of_another_table_is_reported(client: LocalClient) -> None:
     run(client, "create table child (t references t on delete cascade); insert into child values (1)")
     stream = follow(client, "child")
-    run(client, "replace into t values (3, 10, 'x')")
+    run(client, "pragma foreign_keys = on", "replace into t values (3, 10, 'x')")
     assert rest(stream) == [((1,), None)]
 
 
@@ -262,8 +262,6 @@ def test_a_failed_definition_within_a_transaction_leaves_the_table_followed(clie
     connection.execute("insert into t values (3, 30, '')")
     with pytest.raises(sqlite3.OperationalError):
         connection.execute("alter table t drop column id")
-    with pytest.raises(sqlite3.OperationalError, match="on conflict do update"):
-        connection.execute("create trigger x after delete on t begin replace into t values (9, 9, 9); end")
     connection.execute("create table other (x)")
     connection.execute("insert into t values (4, 40, '')")
     connection.commit()

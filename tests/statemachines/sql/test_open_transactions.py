@@ -456,8 +456,8 @@ REBUILD = [
 @pytest.mark.parametrize(
     "action, statements, children",
     [
-        ("on delete cascade", ["drop table t"], 0),
-        ("on delete cascade", ["begin", "drop table t"], 0),
+        ("on delete cascade", ["pragma foreign_keys = on", "drop table t"], 0),
+        ("on delete cascade", ["pragma foreign_keys = on", "begin", "drop table t"], 0),
         ("on delete cascade", ["begin", *REBUILD], 1),
         ("", ["begin", *REBUILD], 1),
     ],

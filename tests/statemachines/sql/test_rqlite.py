@@ -67,9 +67,9 @@ def test_a_node_answers_as_rqlite_does(url):
 @pytest.mark.medium
 @pytest.mark.real
 @pytest.mark.parametrize(
-    "option, kept", [("", 0), ("foreign_keys=on", 0), ("foreign_keys=off&transaction", 1)]
+    "option, kept", [("", 1), ("foreign_keys=on", 0), ("foreign_keys=off&transaction", 1)]
 )
-def test_a_drop_obeys_the_request_and_warns(url, option, kept):
+def test_a_drop_obeys_the_request(url, option, kept):
     def call(*statements, option=""):
         return json.loads(fetch(f"{url}/db/execute?{option}", list(statements))[1])
 
@@ -79,9 +79,9 @@ def test_a_drop_obeys_the_request_and_warns(url, option, kept):
     call("insert into poll values (1); insert into vote values (1)")
     assert fetch(f"{url}/db/execute?foreign_keys=of", ["drop table poll"])[0] == 400
     response = call("drop table poll", option=option)
-    assert response["results"] == [{}]
-    assert ("vote lost 1 row" in str(response.get("warnings"))) == (not kept)
-    assert call("select count(*) from vote", "drop table vote")["results"][0]["values"] == [[kept]]
+    assert response["results"] == [{}] if option else "foreign_keys = on" in response["results"][0]["error"]
+    results = call("select count(*) from vote", "drop table vote", "drop table if exists poll")["results"]
+    assert results[0]["values"] == [[kept]]
 
 
 def test_a_redirect_leads_to_the_leader():

@@ -4,6 +4,7 @@ import asyncio
 import queue
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -152,17 +153,15 @@ def test_an_unknown_mode_is_rejected() -> None:
         create_engine("raftlog:///anywhere?transactions=lazy")
 
 
-@pytest.mark.parametrize("option, kept", [("", 0), ("?foreign_keys=on", 0), ("?foreign_keys=off", 1)])
-async def test_a_drop_obeys_the_url_and_warns(
-    client: WaitingClient, recwarn: pytest.WarningsRecorder, option: str, kept: int
-) -> None:
+@pytest.mark.parametrize("option, kept", [("", 1), ("?foreign_keys=on", 0), ("?foreign_keys=off", 1)])
+async def test_a_drop_obeys_the_url(client: WaitingClient, option: str, kept: int) -> None:
     connect(client).executescript("""
         create table poll (id integer primary key); create table vote (poll references poll on delete cascade);
         insert into poll values (1); insert into vote values (1)
     """)
     engine = create_async_engine(f"raftlog:///anywhere{option}")
-    async with engine.begin() as db:
-        await db.execute(text("drop table poll"))
+    with nullcontext() if option else pytest.raises(exc.IntegrityError, match="foreign_keys = on"):
+        async with engine.begin() as db:
+            await db.execute(text("drop table poll"))
     await engine.dispose()
     assert connect(client).execute("select count(*) from vote").fetchone() == (kept,)
-    assert any("vote lost 1 row" in str(warning.message) for warning in recwarn) == (not kept)

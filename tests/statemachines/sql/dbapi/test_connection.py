@@ -53,8 +53,8 @@ def test_random_programs_have_the_results_of_sqlite3(seed: int, request: pytest.
     level = random.choice(["", None, "IMMEDIATE"])
     ours, theirs = connect(client, isolation_level=level), sqlite3.connect(":memory:", isolation_level=level)
     request.addfinalizer(theirs.close)
-    theirs.execute("pragma foreign_keys = on")
     for each in (ours, theirs):
+        each.execute("pragma foreign_keys = on")
         each.executescript(TABLES)
     done = []
     for _ in range(60):

@@ -100,9 +100,11 @@ class Program:
             self._link.note("rebuild in a transaction")
         else:
             method = random.choice((None, Sql.execute, Sql.execute_each))
+            self._connection.execute(f"pragma default_foreign_keys = {'off' if rebuilds else 'on'}")
             for step in steps:
                 self._run_request(method, [step]) if method else self._run_autocommit(step)
                 self._transaction.foreign_keys = not rebuilds
+            self._connection.execute("pragma default_foreign_keys = unset")
             self._link.note("stepwise rebuild" if rebuilds else "cascading drop")
         self._run_autocommit(Query("select count(*) from member"))
         self._connection.close()

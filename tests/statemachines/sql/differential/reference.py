@@ -7,6 +7,7 @@ transaction is replayed once. So a lost statement, an extra statement and a repe
 import sqlite3
 from contextlib import closing
 
+from raftlog import SqlStatement
 from tests.statemachines.sql.differential.history import (
     BROKEN_KEY,
     Difference,
@@ -64,6 +65,12 @@ class Reference:
         self.db = sqlite3.connect(":memory:", isolation_level=None, cached_statements=0)
         self.db.executescript(f"{SCHEMA}; create temp table marker (id integer primary key)")
         self._has_changed_rows = False
+        # A program that has not turned foreign keys on keeps the rows that refer to a replaced row.
+        self._is_replacing = False
+        self.db.create_function("is_replacing", 0, lambda: self._is_replacing)
+        self.db.execute(
+            "create temp trigger keep before delete on member when is_replacing() begin select raise(ignore); end"
+        )
 
     def close(self) -> None:
         self.db.close()
@@ -113,6 +120,7 @@ class Reference:
                 return f"sqlite3 has rolled back before {query}"
             # One connection stands in for all, so a marker shows whether the statement sets `lastrowid`.
             db.execute(f"replace into marker values ({_NO_INSERT})")
+            self._is_replacing = SqlStatement.of(query.sql).replaces_rows
             changes = db.total_changes
             try:
                 expected = execute(db, query)
@@ -132,7 +140,7 @@ class Reference:
                 expected = expected._replace(lastrowid=actual.lastrowid if is_unreported else previous_id)
             if transaction.kind == "request":  # `Rows` has no negative count, and `SqlError` has no code
                 expected = expected._replace(rowcount=max(expected.rowcount, 0), error_type="")
-            if actual != expected:
+            if actual._replace(error=actual.error.partition("; replacing a row")[0]) != expected:
                 return f"{query}\n  raftlog: {actual}\n  sqlite3: {expected}"
         return "sqlite3 keeps the transaction open" if transaction.ended_itself and db.in_transaction else ""
 
