@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from raftlog import printable
 from statemachines.sql import Rows, Value
-from statemachines.sql.csv_notation import cell_of, needs_apostrophe
+from statemachines.sql.csv_import.notation import cell_of, needs_apostrophe
 
 
 class CsvPrinter:

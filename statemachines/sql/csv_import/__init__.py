@@ -4,4 +4,5 @@
 - `sheet`: finds the separator, header and footer.
 - `rows`: splits lines into cells.
 - `cells`, `columns`: infer the types of cells and columns.
+- `totals` finds rows that sum up other rows, and `notation` says how `--csv` writes values.
 """

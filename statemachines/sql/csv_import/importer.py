@@ -21,6 +21,7 @@ from raftlog import BlockingCalls, CallUnknown, printable
 from statemachines.sql import Blob, Sql, SqlError, Statement, Value, quoted
 from statemachines.sql.csv_import.cells import FOOTER_WORDS
 from statemachines.sql.csv_import.columns import CellReader, CellValue, Column
+from statemachines.sql.csv_import.notation import BLOB
 from statemachines.sql.csv_import.rows import (
     MAX_ROW_SIZE,
     BadQuote,
@@ -32,7 +33,6 @@ from statemachines.sql.csv_import.rows import (
 )
 from statemachines.sql.csv_import.sheet import MAX_FOOTER_ROWS, Sheet
 from statemachines.sql.csv_import.totals import Totals, is_total_label
-from statemachines.sql.csv_notation import BLOB
 
 __all__ = ["CannotImport", "Imported", "import_csv"]
 

@@ -12,6 +12,7 @@ from typing import BinaryIO
 
 from raftlog import NotText, read_lines
 from statemachines.sql.csv_import.cells import FOOTER_WORDS, is_number
+from statemachines.sql.csv_import.notation import marked_text, needs_quotes
 from statemachines.sql.csv_import.rows import (
     MAX_ROW_SIZE,
     BadCell,
@@ -24,7 +25,6 @@ from statemachines.sql.csv_import.rows import (
     Text,
     UnexpectedText,
 )
-from statemachines.sql.csv_notation import marked_text, needs_quotes
 
 _YEARS = frozenset(map(str, range(1800, 2200)))
 _SAMPLE_ROWS = 200
