@@ -11,6 +11,7 @@
 - `redundancy`: how many replicas of each group run and have caught up, and which nodes may stop.
 - `bootstrap`, `members`, `machines`: create a cluster, and change its members and state machines.
 - `splits`: multiply the shards of a state machine.
+- `approvals`: accept a loss, or dismiss notices, on all members.
 - `split_trials`: combine the nodes' findings about a planned split.
 - `snapshots`, `backup`: take and fetch snapshots; write, verify and restore backups.
 - `state_comparison`: compare the states of all replicas.

@@ -39,7 +39,8 @@ class ShardIdentity(Machine):
     def __init__(self) -> None:
         self.numbers: ShardNumbers | None = None
         self._on_declared: Callable[[int, int, bool, Context], None] | None = None
-        self._class: type[StateMachine] = StateMachine
+        self._class: type[StateMachine] = type(self)
+        """The user's class, once `attach` has been called."""
 
     def attach(self, machine: StateMachine, context: Context) -> None:
         """Serve this instance of the user's state machine, whose commands get this context."""
