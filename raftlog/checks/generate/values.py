@@ -71,6 +71,7 @@ _LIMITS: Final = (
     "gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern", "uuid_version", "examples",
 )  # fmt: skip
 _NEVER_VALID: Final = "rejected by its validators every time"
+_WEST: Final = dt.timezone(dt.timedelta(hours=-5))
 _FAR_FUTURE: Final = _MOMENT.replace(year=2200)
 _USUAL_VALUES: Final[Mapping[type, Sequence[Any]]] = {
     types.StrType: (
@@ -385,8 +386,8 @@ class ValueGenerator:
                 return moment.time() if tz is False else moment.timetz()
             case types.DateTimeType(tz=False):
                 return moment.replace(tzinfo=None)
-            case _:
-                return moment
+            case _:  # a class that saves itself may lose an offset
+                return moment if moment.hour == _MOMENT.hour else moment.astimezone(_WEST)
 
 
 def _build_object(node: PydanticClass, values: Mapping[str, Any]) -> Any:

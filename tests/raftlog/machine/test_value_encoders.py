@@ -10,7 +10,19 @@ import attrs
 import msgspec
 import pytest
 
-from raftlog import Context, Event, Machine, MachineError, Table, command, decode_result, encode_call, query
+from raftlog import (
+    CheckFailed,
+    Context,
+    Event,
+    Machine,
+    MachineError,
+    Table,
+    check_machine,
+    command,
+    decode_result,
+    encode_call,
+    query,
+)
 from raftlog.core.versions import KEEPS_VALUES, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.builtin.idempotency import key_fields
@@ -201,3 +213,26 @@ def test_an_idempotency_key_compares_values_and_not_their_order():
 
     assert fields(PLAN) == fields(SORTED_PLAN) == key_fields("key", encode_call(Diary.keep, SORTED_PLAN))
     assert fields(PLAN) != fields({"z": LIMA})
+
+
+def test_check_machine_finds_a_snapshot_that_loses_an_offset():
+    class Agenda(Machine):
+        def __init__(self):
+            self.at = PLAN["a"]
+
+        @command
+        def move(self, at: dt.datetime) -> int:
+            self.at, before = at, self.at
+            return before.hour
+
+        def capture(self):
+            return self.at
+
+        def write(self, view):
+            yield msgspec.msgpack.encode(view)
+
+        def restore(self, chunks, version):
+            [self.at] = map(msgspec.msgpack.decode, chunks)
+
+    with pytest.raises(CheckFailed):
+        check_machine(Agenda, hash_seeds=())
