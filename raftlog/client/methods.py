@@ -26,6 +26,7 @@ from raftlog.machine.call_errors import CallError, CallFailed, CallUnknown, Mach
 from raftlog.machine.calls import (
     decode_result,
     encode_call,
+    encoding_error,
     is_query,
     not_a_method_error,
     version_of,
@@ -154,7 +155,8 @@ class Calls:
             CallFailed: the call definitely did not take effect. The subclass `BadCommand` means that the nodes'
                 class has no such method, or cannot represent an argument, such as a field that is not deployed yet.
             CallUnknown: the command may have taken effect, or may still do so. Queries never raise this error.
-            TypeError: arguments are missing, surplus or cannot be encoded. Nothing was sent.
+            InvalidArgument: a value breaks a rule of pydantic, or cannot be sent, like an integer of over 64 bits.
+            TypeError: arguments are missing, surplus or of a type that cannot be encoded. Nothing was sent.
             ValueError: your class cannot decode the result or the declared error. Unknown fields are ignored.
 
         On `CallFailed` and `CallUnknown`, `refusal` holds the reason, and `timed_out` says whether the deadline
@@ -169,7 +171,13 @@ class Calls:
             spec = method.call
         except AttributeError:
             raise not_a_method_error(method) from None
-        body = encode_call(method, *args, **kwargs) if spec.has_rules else spec.encode(*args, **kwargs)
+        if spec.has_rules:
+            body = encode_call(method, *args, **kwargs)
+        else:
+            try:
+                body = spec.encode(*args, **kwargs)
+            except TypeError as error:
+                raise encoding_error(spec, args, kwargs, error) from None
         level = self._query_level() if spec.is_query else COMMAND
         if (
             self._key

@@ -1,16 +1,11 @@
 """The exceptions of a call that ends with neither a value nor a declared error, and the results that cause them."""
 
-import re
-from collections.abc import Mapping, Sequence
-
 import msgspec
 
 from raftlog.machine.builtin.idempotency import KEY_REUSED
-from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.rollback import NOTHING_CHANGED, UNEXPLAINED_FAULT
 from raftlog.machine.typed_machine import INVALID_ARGUMENT
-from raftlog.machine.values.codec import Mismatch
 from raftlog.util.picklable_error import Portable
 
 _READ_FIRST = "and an earlier try may have happened: read before you call it again"
@@ -198,30 +193,6 @@ def call_error(method: str, result: Result) -> CallError:
             return (SessionLost if result == SESSION_LOST else CallFailed)(method, _read_refusal(result))
         case Kind.UNKNOWN:
             return CallUnknown(method, _read_refusal(result))
-
-
-def unencodable_argument(
-    call: Call, args: Sequence[object], kwargs: Mapping[str, object], error: BaseException
-) -> InvalidArgument | None:
-    """Return the exception for a failed encoding, if its cause is a value out of range and not a wrong type."""
-    path = ""
-    if isinstance(error, Mismatch):  # our own codecs add the place of the value, once for each level
-        path = re.sub(r"^\[(\d+)]", lambda position: call.names[int(position[1]) - 1], error.path)
-        while isinstance(error, Mismatch) and error.__context__ is not None:
-            error = error.__context__
-    if not isinstance(error, OverflowError | UnicodeEncodeError):
-        return None
-    arguments = {**dict(zip(call.names, args, strict=False)), **kwargs}
-    path = path or next((name for name, value in arguments.items() if not _is_encodable(value)), "")
-    return UnencodableArgument(call.where, Refusal(f"{INVALID_ARGUMENT}{path}: {error}"))
-
-
-def _is_encodable(value: object) -> bool:
-    try:
-        msgspec.msgpack.encode(value)
-    except TypeError, OverflowError, UnicodeEncodeError:
-        return False
-    return True
 
 
 def _read_refusal(result: Result) -> Refusal:

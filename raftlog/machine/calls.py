@@ -3,16 +3,20 @@
 Clients use this module for every call. Servers use it for calls that arrive over HTTP or from front ends.
 """
 
+import re
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
+import msgspec
 from msgspec.structs import astuple
 
-from raftlog.machine.call_errors import ArgumentsRefused, InvalidArgument, call_error
-from raftlog.machine.method import Method, QueryMethod
+from raftlog.machine.call_errors import ArgumentsRefused, InvalidArgument, UnencodableArgument, call_error
+from raftlog.machine.method import Call, Method, QueryMethod
 from raftlog.machine.result import Kind, Refusal, Result
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.typed_machine import INVALID_ARGUMENT, Machine, machine_methods
+from raftlog.machine.values.codec import Mismatch
 from raftlog.machine.values.validation import ConvertedValue, InvalidValue
 
 
@@ -21,7 +25,7 @@ def encode_call[**P, R](method: Method[..., P, R], /, *args: P.args, **kwargs: P
 
     Raises:
         TypeError: the arguments do not match the method's signature.
-        InvalidArgument: an argument breaks a limit or validator of pydantic.
+        InvalidArgument: an argument breaks a limit or validator of pydantic, or is an integer of over 64 bits.
         MachineRefused: a validator outside pydantic's classes converts an argument.
 
     Example:
@@ -31,14 +35,38 @@ def encode_call[**P, R](method: Method[..., P, R], /, *args: P.args, **kwargs: P
         call = method.call
     except AttributeError:
         raise not_a_method_error(method) from None
-    if not call.has_rules:
-        return call.encode(*args, **kwargs)
     try:
-        return call.encode_validated(*args, **kwargs)
+        return call.encode_validated(*args, **kwargs) if call.has_rules else call.encode(*args, **kwargs)
     except ConvertedValue as error:
         raise MachineRefused(f"{call.where}: {error}") from None
     except InvalidValue as error:
         raise InvalidArgument(call.where, Refusal(f"{INVALID_ARGUMENT}{error}")) from None
+    except TypeError as error:
+        raise encoding_error(call, args, kwargs, error) from None
+
+
+def encoding_error(
+    call: Call, args: Sequence[object], kwargs: Mapping[str, object], error: TypeError
+) -> TypeError:
+    """Return the error of `Call.encode`, or `UnencodableArgument` if its cause is a value and not a wrong type."""
+    cause, path = error.__context__, ""
+    if isinstance(cause, Mismatch):  # our own codecs add the place of the value, once for each level
+        path = re.sub(r"^\[(\d+)]", lambda position: call.names[int(position[1]) - 1], cause.path)
+        while isinstance(cause, Mismatch):
+            cause = cause.__context__
+    if not isinstance(cause, OverflowError | UnicodeEncodeError):
+        return error
+    arguments = {**dict(zip(call.names, args, strict=False)), **kwargs}
+    path = path or next((name for name, value in arguments.items() if not _is_encodable(value)), "")
+    return UnencodableArgument(call.where, Refusal(f"{INVALID_ARGUMENT}{path}: {cause}"))
+
+
+def _is_encodable(value: object) -> bool:
+    try:
+        msgspec.msgpack.encode(value)
+    except TypeError, OverflowError, UnicodeEncodeError:
+        return False
+    return True
 
 
 def received_arguments(method: Method[..., ..., Any], /, *args: Any, **kwargs: Any) -> tuple[Any, ...]:

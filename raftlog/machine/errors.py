@@ -139,7 +139,7 @@ def collide_as_at_level_11(error: MachineError) -> None:
 
 def _hide_inherited_members(error: type[MachineError]) -> None:
     """Keep `dataclass` from taking a member of exceptions, such as `args`, for the default of a field of that name."""
-    inherited = _dataclass_fields(error) if dataclasses.is_dataclass(error) else ()
+    inherited = _dataclass_fields(error) if hasattr(error, "__dataclass_fields__") else ()
     follows_default = any(_default(field) is not None for field in inherited)
     for name, kind in annotations_of(error).items():
         if "ClassVar" in str(kind):

@@ -551,7 +551,6 @@ class Call:
 
         Raises:
             TypeError: arguments are missing or surplus, cannot be encoded, or would arrive changed.
-            InvalidArgument: an integer has over 64 bits, or a text has a lone surrogate.
         """
         try:
             if self.durations is not None:
@@ -560,9 +559,7 @@ class Call:
                 return self._encode(self.shapes[0](*self._convert(*args, **kwargs)))
             return self._encode(self.shapes[0](*args, **kwargs))
         except (TypeError, OverflowError, UnicodeEncodeError) as error:
-            from raftlog.machine.call_errors import unencodable_argument  # that module needs `Machine`
-
-            raise unencodable_argument(self, args, kwargs, error) or self._cannot_encode(error) from None
+            raise self._cannot_encode(error) from None
 
     def as_decoded(self, /, *args: Any, **kwargs: Any) -> tuple[Any, ...]:
         """Return all of a Python caller's arguments by position, as `encode_decoded` takes them."""

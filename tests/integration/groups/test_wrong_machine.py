@@ -69,7 +69,9 @@ async def test_machine_with_a_name_of_its_own_takes_no_calls_from_a_subclass(wor
         await client.call(Diary.note, "kept")
     await add_machine(world, "archive", Notes)
     async with client_of(world, "d") as client:
-        assert await client.call(Diary.all) == ["kept"]
+        with pytest.raises(CallFailed, match="name one of diary, archive"):
+            await client.call(Diary.all)
+        assert await client.machine("diary").call(Diary.all) == ["kept"]
 
 
 @pytest.mark.medium

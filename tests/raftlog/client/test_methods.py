@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from raftlog import BatchError, CallError, CallFailed, Context, Event, Machine, command
+from raftlog import BatchError, CallError, CallFailed, Context, Event, InvalidArgument, Machine, command
 from raftlog.client import BlockingClient, Client, ClientLimits, Failed, Ok
 from raftlog.client.methods import CALLS_PER_CHUNK
 from raftlog.core.entry import Command
@@ -244,6 +244,12 @@ async def test_calls_that_get_no_response_raise(cluster: FakeCluster, client: Cl
     assert caught.value.timed_out
     with pytest.raises(CallError):
         await client.execute(Register.add.call.encode("d"))
+
+
+@client_test()
+async def test_a_value_that_cannot_be_sent_is_invalid(cluster: FakeCluster, client: Client) -> None:
+    with pytest.raises(InvalidArgument, match="surrogates not allowed"):
+        await client.call(Register.add, "\ud800")
 
 
 @client_test()
