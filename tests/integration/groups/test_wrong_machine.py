@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack, suppress
 
 import pytest
 
-from raftlog import CallUnknown
+from raftlog import CallFailed, CallUnknown
 from statemachines.held import LockLost, held
 from statemachines.lock import Locks
 from tests.integration.groups.machines import Notes, Purse, add_machine, remove_machine
