@@ -19,7 +19,7 @@ copy of its table (`table_copies`), and actions cause a warning (`drop_losses`).
 import logging
 import sqlite3
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Final, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -36,6 +36,7 @@ from raftlog.sqlite.schema import Schema
 from raftlog.sqlite.scripts import ForeignKeyPragmas, foreign_key_pragmas, key_mode, key_modes
 from raftlog.sqlite.table_copies import TableCopy, advice_for, find_copy
 from raftlog.sqlite.table_drops import DropId, TableDrops
+from raftlog.sqlite.tokenizer import folded
 
 T = TypeVar("T")
 
@@ -121,6 +122,16 @@ class ForeignKeys:
         """Name the settings in the error of a foreign key, which may stem from replacing rows of `parents`."""
         if parents and getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_CONSTRAINT_FOREIGNKEY:
             error.args = (f"{error}{_REPLACE_ADVICE.format(' or '.join(sorted(parents)))}",)
+
+    def add_commit_advice(self, error: sqlite3.Error) -> None:
+        """Name the settings if a commit has failed on a deferred key to a table whose rows were replaced."""
+        if self.kept_parents and isinstance(error, sqlite3.IntegrityError):
+            check = self._connection.uncached(
+                "select distinct parent from pragma_foreign_key_check order by 1"
+            )
+            with suppress(sqlite3.OperationalError):  # another key is malformed
+                broken = {folded(parent) for (parent,) in self._connection.execute_own(check).fetchall()}
+                self.add_advice(error, self.kept_parents & broken)
 
     def begin_command(self) -> None:
         self.are_suspended = self._may_cascade = False
@@ -510,7 +521,7 @@ class ForeignKeys:
 
     def _dropped_without_mode(self, broken: BrokenReferences) -> str:
         """Return a parent of the broken references that this command has dropped without a mode, or ""."""
-        if self.mode or self._drops is None or not self._guards_rows:
+        if self.mode or self._drops is None or not self._drops.guards_rows:
             return ""
         return min(
             {reference.parent.lower() for reference in broken} & self._drops.dropped_tables(), default=""

@@ -69,8 +69,10 @@ class TableDrops:
 
         Without `keeps_keys_on`, the caller may answer a failed drop by turning foreign keys off.
         """
-        self._guards_rows: Final = level >= GUARDS_SQL_ROWS
-        self._keeps_keys_on: Final = keeps_keys_on or self._guards_rows
+        self.guards_rows: Final = level >= GUARDS_SQL_ROWS
+        self._keeps_keys_on: Final = keeps_keys_on or self.guards_rows
+        self._is_initial: Final = connection.activity.is_migrating and not connection.rules.context.log_time
+        """Whether a migration runs before any command."""
         self._connection: Final = connection
         self._schema: Final = schema
         self._replaced: Final = replaced
@@ -101,7 +103,7 @@ class TableDrops:
         """
         change = _Change(statement, self._forget_undone())
         if statement.verb == "drop" and statement.table:
-            change.is_replaced = self._guards_rows and has_keys and not is_requested
+            change.is_replaced = self.guards_rows and has_keys and not is_requested
             with self._dropping(change, has_keys=has_keys):
                 yield
         elif statement.new_table_name and has_keys:
@@ -150,6 +152,8 @@ class TableDrops:
 
     def awaited_tables(self) -> set[str]:
         """Return the lower-case names of the `kept_tables` that a later command may replace."""
+        if self.guards_rows and self._is_initial:  # after a failure, `SqlMachine.reach_version` would cascade
+            return self.dropped_tables()
         return {
             change.statement.table.lower()
             for change in self._changes
@@ -182,7 +186,7 @@ class TableDrops:
             connection.activity.require_own_transaction()
             connection.raise_limits(migration=True)
             change.drop, change.keeps_rows = id, is_replaced
-            if not (is_replaced or self._guards_rows):
+            if not (is_replaced or self.guards_rows):
                 losses = DropLosses(connection, table.lower(), counts_defaults=True)
         drops = {**self._missing_tables(), table: change} if has_keys else {}
         try:

@@ -410,7 +410,7 @@ class Transactions:
         try:
             self._connection.execute_own("commit")
         except sqlite3.Error as error:
-            self._foreign_keys.add_advice(error, self._foreign_keys.kept_parents)
+            self._foreign_keys.add_commit_advice(error)
             raise self._connection.explained(error) from error
 
     def _redo_uncommitted(self) -> None:

@@ -114,10 +114,11 @@ def test_replacing_rows_runs_actions_in_a_log_of_level_11(client):
     assert counts(client) == LOST
 
 
-def test_replacing_a_row_by_another_key_is_rejected_with_the_settings(client):
+@pytest.mark.parametrize("pragma", ["", "pragma defer_foreign_keys = on;"])
+def test_replacing_a_row_by_another_key_is_rejected_with_the_settings(client, pragma):
     ENTRANCES["execute"](client, "", "create unique index names on person (name)")
     with pytest.raises(sqlite3.IntegrityError, match=r"foreign_keys = on.*foreign_keys=off"):
-        connect(client).execute("replace into person values (3, 'ann')")
+        ENTRANCES["transaction"](client, "", f"{pragma} replace into person values (3, 'ann')")
     assert counts(client) == KEPT
 
 
@@ -251,11 +252,24 @@ def test_an_initial_state_that_needs_level_10_stays_the_same():
 
 
 @pytest.mark.parametrize("level, expected", [(11, LOST), (LEVEL, KEPT)])
-def test_the_first_migrations_follow_the_level_at_which_their_log_began(level, expected):
+@pytest.mark.parametrize("script", [DROP, "replace into person values (1, 'anna'), (2, 'bo')"])
+def test_the_first_migrations_follow_the_level_at_which_their_log_began(script, level, expected):
     class Seeded(SqlMachine):
-        migrations = (SCHEMA, "replace into person values (1, 'anna'), (2, 'bo')")
+        migrations = (SCHEMA, script)
 
     assert ClassVersions(Seeded).new_machine(2, level).db.execute(COUNTS).fetchone() == expected
+
+
+def test_a_later_migration_that_drops_a_parent_is_rejected():
+    class Newer(SqlMachine):
+        migrations = (SCHEMA, DROP)
+
+    versions = ClassVersions(Newer)
+    machine = versions.new_machine(1)
+    machine.db.command(lambda _: None, Context(log_time=1))
+    with pytest.raises(sqlite3.IntegrityError, match="foreign_keys = on"):
+        versions.migrate(machine, 2)
+    assert machine.db.execute(COUNTS).fetchone() == KEPT
 
 
 class Blog(SqlMachine):

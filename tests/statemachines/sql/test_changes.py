@@ -103,6 +103,17 @@ def test_a_row_that_an_inherited_replace_removes_is_deleted(client: LocalClient,
     assert rest(stream) == [((1, 10, "a"), None), (None, (3, 10, "x"))]
 
 
+def test_a_statement_is_rejected_if_recording_would_fire_a_trigger_for_a_replaced_row(
+    client: LocalClient,
+) -> None:
+    run(client, "create trigger gone after delete on t begin select 1; end")
+    run(client, "create trigger cap after insert on t begin delete from t where id < 0; end")
+    stream = follow(client)
+    with pytest.raises(SqlError, match="trigger gone would also fire"):
+        run(client, "replace into t values (1, 10, 'x')")
+    assert rest(stream) == []
+
+
 def test_a_cascade_from_a_replaced_row_of_another_table_is_reported(client: LocalClient) -> None:
     run(client, "create table child (t references t on delete cascade); insert into child values (1)")
     stream = follow(client, "child")

@@ -7,8 +7,10 @@ from urllib.parse import quote
 from urllib.request import Request, urlopen
 
 import pytest
+from aiohttp.test_utils import make_mocked_request
 
-from statemachines.sql import Blob, Rows, Statement
+from raftlog import Level
+from statemachines.sql import Blob, Rows, Statement, rqlite
 from statemachines.sql.rqlite import BadRequest, _leader_url, _script, as_result, read_statements
 from tests.raftlog.server.http.support import fetch
 from tests.support.processes import initialise_cluster, running_node
@@ -170,3 +172,8 @@ def test_a_file_without_its_end_is_not_loaded(missing):
     assert _script(content + b"\n") == _script(content)
     with pytest.raises(sqlite3.DatabaseError):
         _script(content[:-missing])
+
+
+@pytest.mark.parametrize("query, level", [("", Level.LINEARIZABLE), ("?level=weak", Level.LEASE)])
+def test_a_read_is_linearizable_unless_the_request_asks_for_less(query, level):
+    assert rqlite._level(make_mocked_request("GET", f"/db/query{query}")) == level

@@ -347,7 +347,7 @@ INDIRECT_WRITES = {
             f"""create table parent (id integer primary key); insert into parent values (7);
             create table t (id integer primary key, name references parent on delete {action});
             insert into t values (1, 7), (2, null)""",
-            "drop table parent",
+            "pragma foreign_keys = on; drop table parent",
         )
         for action in ("cascade", "set null", "set default")
     },
