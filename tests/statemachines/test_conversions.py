@@ -172,6 +172,21 @@ def test_a_subclass_passes_on_the_duration_that_it_has_received(method, argument
         encode_call(method, *arguments, 60)
 
 
+def test_an_override_with_an_optional_int_inherits_the_unit():
+    class Lowered(KeyValue):
+        @command
+        def set_ttl(self, context: Context, key: str, ttl: int | None) -> bool:
+            return super().set_ttl(context, key.lower(), ttl)
+
+    with pytest.raises(TypeError, match="bare number 60"):
+        encode_call(Lowered.set_ttl, "Ann", 60)
+    store = Lowered()
+    store.put(Context(), "ann", b"")
+    for ttl, milliseconds in ((MINUTE, 60_000), (None, None)):
+        assert store.apply(encode_call(Lowered.set_ttl, "Ann", ttl), Context()).kind is Kind.OK
+        assert store.get_entry("ann").ttl == milliseconds
+
+
 def test_a_subclass_cannot_pass_a_bare_number_and_old_entries_keep_their_milliseconds():
     store = Logins()
     with pytest.raises(TypeError, match="bare number 60"):

@@ -108,6 +108,18 @@ def test_replacing_rows_runs_actions_only_after_the_pragma(client, entrance, pra
     assert counts(client) == expected
 
 
+@pytest.mark.parametrize("entrance", ENTRANCES)
+def test_replacing_rows_again_keeps_the_rows_of_a_new_referring_table(client, entrance):
+    replace = "replace into tag values (1)"
+    client.call(Sql.load, "create table tag (id integer primary key)")
+    ENTRANCES[entrance](client, "", replace)
+    client.call(
+        Sql.load, "create table label (tag references tag on delete cascade); insert into label values (1)"
+    )
+    ENTRANCES[entrance](client, "", replace)
+    assert connect(client).execute("select tag from label").fetchall() == [(1,)]
+
+
 def test_replacing_rows_runs_actions_in_a_log_of_level_11(client):
     client.use_level(11)
     ENTRANCES["execute"](client, "", "replace into person values (1, 'anna'), (2, 'bo')")

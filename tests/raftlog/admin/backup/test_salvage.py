@@ -4,6 +4,7 @@ import asyncio
 import shutil
 import socket
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -20,6 +21,7 @@ from raftlog.core.versions import Versions
 from raftlog.node.snapshots.retention import Retention
 from raftlog.server import Server
 from raftlog.storage import LocalDisk, StorageRefused, Wal, load_or_create
+from raftlog.upgrade.log_replay import LogReplay
 from raftlog.util.clock import SystemClock
 from raftlog.util.failpoints import Crash, FailpointCrash, Failpoints, Rule
 from statemachines.counter import Counter
@@ -106,6 +108,25 @@ async def test_a_log_without_its_snapshot_cannot_be_salvaged(tmp_path: Path) -> 
     with pytest.raises(CannotSalvage, match="begins after a snapshot at"):
         await salvage(dead, offline, tmp_path / "saved", machine=KeyValue, clock=SystemClock())
     assert not (tmp_path / "saved").exists()
+
+
+@pytest.mark.medium
+async def test_a_state_in_doubt_is_salvaged_only_unchecked(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    dead, backup, warnings = tmp_path / "n1", tmp_path / "saved", list[str]()
+    await run_node(dead, 1000)
+    # A real doubt depends on whether the leader has happened to log a digest after the last command.
+    monkeypatch.setattr(LogReplay, "doubts", ["the surroundings differ"])
+    run = partial(salvage, dead, await offline_node_of(dead), backup, machine=KeyValue, clock=SystemClock())
+    with pytest.raises(
+        CannotSalvage, match=r"may have had another state: the surroundings differ.*--unchecked"
+    ):
+        await run()
+    assert not backup.exists()
+    await run(checked=False, on_warning=warnings.append)
+    assert backup.exists()
+    assert "group 0 may have had another state: the surroundings differ" in warnings
 
 
 async def stopped_after_fetching(dead: Path) -> SnapshotMeta:

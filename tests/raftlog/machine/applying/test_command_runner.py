@@ -3,14 +3,17 @@ commands."""
 
 import pytest
 
+from raftlog.core.entry import NEW_HISTORY
 from raftlog.core.ids import NOTHING
+from raftlog.core.versions import HOLDS_RESTORED_TIMERS
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import SlowCommand
 from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.method import command
 from raftlog.machine.result import Kind, Result
 from tests.raftlog.machine.applying.support import ADD, Till
-from tests.support.logs import Log, numbered, open_session, sessionless
+from tests.raftlog.machine.timer_machines import Alarms
+from tests.support.logs import Log, Replica, numbered, open_session, sessionless
 
 
 class Ticks:
@@ -114,3 +117,16 @@ def test_a_slice_ends_soon_after_quick_commands_become_slow() -> None:
     assert held == [32 * 20_000] + [20_000] * 968
     again = applier.apply(log.entry(numbered(session, 1, ADD), numbered(session, 2000, crawl)))
     assert again == [Result(Kind.OK, b"\x01"), done[-1]]
+
+
+@pytest.mark.parametrize("level", [HOLDS_RESTORED_TIMERS - 1, HOLDS_RESTORED_TIMERS])
+def test_a_new_history_changes_the_timer_table_only_from_its_level_on(level: int) -> None:
+    """A member of an earlier release computes the table without the change, and cannot read held timers."""
+    replica = Replica(Alarms, level=level)
+    replica.call(Alarms.set, "tea", 1_000_000)
+    timers = replica.applier.timers
+    before = list(timers.write(timers.capture()))
+    replica.applier.apply(replica.log.no_op(NEW_HISTORY))
+    holds = level >= HOLDS_RESTORED_TIMERS
+    assert timers.held_count == holds
+    assert (list(timers.write(timers.capture())) != before) == holds

@@ -90,6 +90,20 @@ def test_the_limits_of_an_object_that_nothing_has_validated_are_enforced(annotat
             from_python(type(value), value)
 
 
+@pytest.mark.parametrize("place", ["key", "value", "nested"])
+def test_the_objects_in_a_converted_dict_keep_their_limits(place):
+    cls = holder("dataclass", PositiveInt)
+    annotation, make = {
+        "key": (dict[cls, int], lambda item: {item: 0}),
+        "value": (dict[str, cls], lambda item: {"k": item}),
+        "nested": (list[dict[str, tuple[cls, ...]]], lambda item: [{"k": (item,)}]),
+    }[place]
+    outer = holder("model", Annotated[annotation, AfterValidator(lambda items: items.copy())], "Outer")
+    assert from_python(outer, outer(x=make(cls(1)))).x == make(cls(1))
+    with pytest.raises(InvalidArgument, match="greater than 0"):
+        from_python(outer, outer(x=make(cls(0))))
+
+
 @pytest.mark.parametrize(
     "annotation,value",
     [

@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 from itertools import permutations
+from types import SimpleNamespace
 
 import aiohttp
 import pytest
@@ -11,6 +12,7 @@ from raftlog import CallFailed, Context, Event, FrontEndRoute, Machine, command
 from raftlog.admin.json_calls import call_method
 from raftlog.core.ids import GroupId
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine, ServedMachine
+from raftlog.server.services.routing import MachineNotReady, find_by_method
 from statemachines.kv import KeyValue
 from tests.support.servers import HERE, member_of_all
 
@@ -71,6 +73,18 @@ def test_adding_a_state_machine_never_redirects_the_calls_of_a_class():
                 with suppress(NoSuchMachine):
                     names.add(MachineDirectory(tuple(served), changes=1).of_class(wanted).name)
         assert [len(names) for names in reached.values()] == [1, 1], order
+
+
+def test_an_unnamed_request_waits_for_the_state_machines_that_the_flags_will_add():
+    first = ServedMachine(group=GroupId(0), name="kv", classes=("KeyValue",))
+    machines = SimpleNamespace(
+        directory=MachineDirectory((first,), changes=1), class_of=lambda group: KeyValue, awaited=[]
+    )
+    node = SimpleNamespace(machines=machines)
+    assert find_by_method(node, "", "increment").name == "kv"
+    machines.awaited = ["visits"]
+    with pytest.raises(MachineNotReady, match="cannot tell which of them has the method increment"):
+        find_by_method(node, "", "increment")
 
 
 @pytest.mark.real

@@ -14,6 +14,8 @@ from raftlog.pb import client_pb2 as pb
 from raftlog.server.services import CallRefused, Code, Service, ServiceLimits
 from raftlog.testing.loop import run
 from tests.raftlog.client.fake_cluster import FakeNode, Log, Register, refuse
+from tests.support.cluster import SimulatedCluster, cluster_test, leader_of, node_of
+from tests.support.varied import Store
 
 pytestmark = pytest.mark.virtual_time
 
@@ -170,3 +172,19 @@ def test_json_that_cannot_fit_into_a_call_is_not_parsed(arguments, monkeypatch) 
 def test_json_may_be_larger_than_its_call() -> None:
     request = pb.CallRequest(method="add", arguments_json=json.dumps(["\0" * 90]))
     assert ask(request, limits=ServiceLimits(command_bytes=100)).outcome == pb.OUTCOME_OK
+
+
+@cluster_test(machine=Store)
+async def test_a_retry_with_an_idempotency_key_may_list_a_dict_in_another_order(
+    world: SimulatedCluster,
+) -> None:
+    service = Service(node_of(leader_of(world)), machine=Store)
+
+    async def weigh(**weights: int) -> pb.CallReply:
+        call = pb.JsonCall(method="weigh", arguments=json.dumps({"weights": weights}), idempotency_key="k")
+        return pb.CallReply.FromString(await service.call(pb.CallRequest(json=call).SerializeToString()))
+
+    for reply in (await weigh(b=2, a=1), await weigh(a=1, b=2)):
+        assert reply.outcome == pb.OUTCOME_OK, reply.reason
+        assert json.loads(reply.result_json) == ["b", "a"]
+    assert (await weigh(a=2, b=1)).outcome == pb.OUTCOME_FAILED
