@@ -8,14 +8,17 @@ rejects the call if the function changes its value. No function's code is read.
 """
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from datetime import datetime
 from functools import partial
 from typing import Any, Final, NamedTuple, NoReturn
 
 import msgspec
 
 from raftlog.machine.values import models
+from raftlog.machine.values.object_fields import SCALAR_TYPES, field_names
+from raftlog.machine.values.ordered_sets import in_order
 from raftlog.machine.values.validator_methods import validator_methods
 
 _ANYTHING: Final = {"type": "any"}
@@ -205,9 +208,31 @@ def _content(value: Any) -> object:
     if isinstance(value, int | str | bytes):
         return value
     try:
-        return msgspec.msgpack.encode(value, enc_hook=_parts, order="deterministic")
+        encoded = msgspec.msgpack.encode(value, enc_hook=_parts, order="deterministic")
     except TypeError, ValueError, OverflowError:
         return repr(value)
+    return encoded, list(_keys_and_offsets(value))
+
+
+def _keys_and_offsets(value: Any) -> Iterator[object]:
+    """Yield what the deterministic encoding loses: the keys of dicts in their order, and the offsets of datetimes."""
+    parts: Iterable[Any]
+    match value:
+        case datetime():
+            yield value.utcoffset()
+            return
+        case dict():
+            yield list(value)
+            parts = (*value, *value.values())
+        case list() | tuple():
+            parts = value
+        case set() | frozenset():
+            parts = in_order(value)
+        case _:
+            parts = (getattr(value, name, None) for name in field_names(type(value)))
+    for part in parts:
+        if type(part) not in SCALAR_TYPES:
+            yield from _keys_and_offsets(part)
 
 
 def _parts(value: Any) -> object:

@@ -6,6 +6,7 @@ import copy
 import dataclasses
 import heapq
 from collections import Counter
+from datetime import UTC, datetime
 from functools import partial, wraps
 from itertools import count
 from random import Random
@@ -48,6 +49,7 @@ from tests.raftlog.machine.values.conversions import (
 from tests.raftlog.machine.values.support import machine_for
 
 SIZES = set()
+LIMA = datetime.fromisoformat("2030-01-31T22:00-05:00")
 
 
 def fail():
@@ -364,6 +366,24 @@ def test_every_entrance_rejects_a_conversion(annotation, raw):
 def test_a_model_does_not_build_the_plain_objects_in_it(kind):
     outer = in_model(cls := holder(kind, Small))
     assert_rejected(outer, outer(x={"k": [cls(x=1)]}), r"value\.x.*")
+
+
+@pytest.mark.parametrize(
+    "annotation,convert,raw",
+    [
+        (dict[str, int], lambda ranks: dict(sorted(ranks.items())), {"b": 1, "a": 2}),
+        (datetime, lambda at: at.astimezone(UTC), LIMA),
+        (list[datetime], lambda times: [at.astimezone(UTC) for at in times], [LIMA]),
+    ],
+    ids=count(),
+)
+def test_another_order_or_offset_is_a_conversion(annotation, convert, raw):
+    """JSON would store the converted value, and a Python caller's plain object in a model would stay as it is."""
+    annotation = Annotated[annotation, AfterValidator(convert)]
+    assert from_python(annotation, convert(raw)) == raw
+    assert_rejected(annotation, raw, "value")
+    outer = in_model(cls := holder("dataclass", annotation))
+    assert_rejected(outer, outer(x={"k": [cls(x=raw)]}), r"value\.x.*")
 
 
 @pytest.mark.parametrize("mode", ["field", "before", "after"])
