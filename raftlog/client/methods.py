@@ -356,7 +356,7 @@ class Calls:
 
         Raises:
             BatchError: at least one call did not succeed. Its `outcomes` say which calls took effect.
-            TypeError, InvalidArgument: some arguments do not match the method. Nothing was sent.
+            TypeError, InvalidArgument: some arguments are missing, surplus or cannot be encoded. Nothing was sent.
             ValueError: the view has an idempotency key, which stands for a single command.
 
         Example:
@@ -380,7 +380,7 @@ class Calls:
                 "an idempotency key stands for one command: use `call`, with a key for each command"
             )
         # Encode all calls first: an error that followed the first chunk would hide that chunk's outcomes.
-        bodies = [encode_call(method, *args) for args in arguments]
+        bodies = [encode_call(method, *_as_arguments(args)) for args in arguments]
         outcomes: list[Outcome[R]] = []
         for chunk in batched(bodies, CALLS_PER_CHUNK, strict=False):
             with CallSpan(method.call, len(chunk)) as span:
@@ -682,3 +682,12 @@ def outcome_of[R](method: Method[..., ..., R], result: Result) -> Outcome[R]:
         return Ok(decode_result(method, result))
     except (MachineError, CallError) as error:
         return error
+
+
+def _as_arguments(item: object) -> Sequence[Any]:
+    """Return one call's arguments in `call_many`. Unpacking a dict or a string would send its keys or letters."""
+    if not isinstance(item, tuple | list):
+        raise TypeError(
+            f"each call needs a tuple of its arguments, not a {type(item).__name__}: write (value,) for one argument"
+        )
+    return item

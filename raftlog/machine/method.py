@@ -52,7 +52,13 @@ from raftlog.machine.tracking.value_tree import form_of
 from raftlog.machine.value_encoders import SORTED_LEVEL, ResultEncoder, has_order_or_offset, native_encoder
 from raftlog.machine.values.caches import with_limited_cache
 from raftlog.machine.values.codec import ARGUMENTS, ARGUMENTS_IN_UTC, decoder, own_decoder, own_encoder
-from raftlog.machine.values.durations import DurationArguments, has_durations, is_duration, to_milliseconds
+from raftlog.machine.values.durations import (
+    DurationArguments,
+    has_durations,
+    is_duration,
+    takes_duration_texts,
+    to_milliseconds,
+)
 from raftlog.machine.values.models import default_of, is_field_info
 from raftlog.machine.values.nodes import OBJECT_TYPES, CallerDefault, children, has_node
 from raftlog.machine.values.object_fields import ObjectChecker
@@ -462,7 +468,7 @@ class Call:
         tree = type_tree(self.shapes[0])
         assert isinstance(tree, StructType), "a call is a struct"
         self.parameters = tree.fields
-        self.durations = DurationArguments(tree.fields) if has_durations(tree) else None
+        self.durations = DurationArguments(tree.fields) if takes_duration_texts(tree) else None
         self.has_rules = has_rules(tree)
         """Whether pydantic has limits or validators for the arguments."""
         self.rules = ArgumentRules(tree)
@@ -486,7 +492,7 @@ class Call:
             self._encode = partial(self.forbidden_defaults.encode, encode_call=self._encode)
         # Running the method, and encoding its results and errors.
         self.run = _positional(function, parameters)
-        if self.durations is not None and self.takes_context:
+        if self.durations is not None and self.takes_context and has_durations(tree):
             method.with_units = _requiring_units(method, self.durations)
             if method.convert is None:  # ready-made methods pass no duration on
                 self.run = partial(_run_with_durations, self.run, self.durations)

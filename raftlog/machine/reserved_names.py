@@ -8,6 +8,7 @@ importable, even if it was deployed with this mistake.
 import inspect
 from collections.abc import Callable, Iterator
 from functools import cache
+from itertools import combinations
 from typing import Any, Final
 
 from raftlog.machine import protocols
@@ -37,7 +38,7 @@ def check_reserved_names(machine: type[StateMachine], make: Callable[[], object]
     """
     if not issubclass(machine, Machine):
         return
-    for problem in (*_class_collisions(machine), *_error_collisions(machine)):
+    for problem in (*_class_collisions(machine), *_base_collisions(machine), *_error_collisions(machine)):
         raise MachineRefused(problem)
     # An attribute need not be annotated, and then only an instance shows it.
     for name in vars(make()):
@@ -65,6 +66,33 @@ def _class_collisions(machine: type[Machine]) -> Iterator[str]:
             yield f"{machine.__name__}.migrate has the name of a method that raftlog calls with `old`: rename it"
 
 
+def _base_collisions(machine: type[Machine]) -> Iterator[str]:
+    """Find the helpers and attributes of one name in two state machines that were each written to stand alone."""
+    members = {
+        base: {*vars(base).get("_raftlog_body", vars(base)), *annotations_of(base)}
+        for base in machine.__mro__
+    }
+    own = [base for base in machine.__mro__ if issubclass(base, Machine) and not _is_bundled(base)]
+    for first, second in combinations(own, 2):
+        for name in () if issubclass(first, second) else sorted(members[first] & members[second]):
+            # A common base shows that both mean the same member, and a common subclass has chosen.
+            others = (base for base in machine.__mro__ if name in members[base])
+            is_settled = any(
+                (base in first.__mro__ and base in second.__mro__)
+                or (first in base.__mro__ and second in base.__mro__)
+                for base in others
+            )
+            is_same = not _is_state(first, name) and vars(first).get(name) == vars(second).get(name)
+            is_ours = (
+                name.startswith(("__", "_abc_")) or name in _methods(machine) or name in _attributes(machine)
+            )
+            if not (is_settled or is_same or is_ours or name == "migrate"):
+                yield (
+                    f"{first.__name__} and {second.__name__} have a member '{name}' each, and would share it: rename "
+                    f"one, or declare it in {machine.__name__} too"
+                )
+
+
 def _collision(machine: type[Machine], owner: type, name: str, *, is_in_body: bool) -> str | None:
     """Return how a member or an annotation of `owner` collides with raftlog's, or None."""
     member, is_state = as_written(vars(owner).get(name)), _is_state(owner, name)
@@ -78,9 +106,7 @@ def _collision(machine: type[Machine], owner: type, name: str, *, is_in_body: bo
         return f"{_TAKEN}, or annotate it as ClassVar if it is that setting" if is_state else None
     for base in machine.__mro__:
         if base.__module__.startswith("statemachines.") and name in _ready_made_state(base):
-            # A subclass may repeat an annotation, to give the attribute another default.
-            is_repeated = is_state and annotations_of(owner)[name] == annotations_of(base).get(name)
-            if (is_state and not is_repeated) or inspect.isfunction(_function_of(member)):
+            if is_state or inspect.isfunction(_function_of(member)):
                 return f"has the name of an attribute in which {base.__name__} keeps its state: rename it"
     if name in vars(FormerMembers):  # raftlog calls these only if the class body defines them
         is_called = is_in_body and name in _methods(machine)

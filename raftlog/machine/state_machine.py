@@ -117,7 +117,7 @@ class Context:
         group: GroupId = META_GROUP,
         index: Index = 1,
         ordinal: int = 0,
-        log_time: Micros = 0,
+        log_time: Micros | datetime = 0,
         version: int = 1,
         session: int = 0,
         level: int = LEVEL,
@@ -134,7 +134,7 @@ class Context:
         """The log index of the entry that carries the command."""
         self.ordinal = ordinal
         """Position of the command in its entry, from 0. (index, ordinal) is the command's identity."""
-        self.log_time = log_time
+        self.log_time = microseconds_of_date(log_time, level) if isinstance(log_time, datetime) else log_time
         """Microseconds since the Unix epoch, for dates. The value never decreases and is equal on all replicas.
 
         Log time follows the clocks of a majority of the voters. It jumps forward when it is behind them, and runs a

@@ -160,7 +160,8 @@ class Machine(StateMachine):
 
     Rules for inheritance:
 
-    - A class may have several state machines as bases. If two bases have a method of the same name, override it.
+    - A class may have several state machines as bases. If two bases have a method or an attribute of the same name,
+      rename one, or declare it again in the class. The bases share one set of timer names.
     - The rules above also hold for subclasses of `KeyValue`, `Queue`, `Locks`, `Lists` and `GrowSet`.
     - A class cannot have a table if a base has its own snapshot methods, as `KeyValue`, `Queue`, `Lists`, `GrowSet`,
       `Sql` and `Topics` do.

@@ -54,9 +54,10 @@ def call_directly(
 def _as_received(
     method: Method[..., ..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> tuple[Sequence[Any], Mapping[str, Any]]:
-    """Apply to the arguments what every entrance does: pydantic's rules, and an offset in place of a named zone."""
+    """Apply to the arguments what every entrance does: pydantic's rules, durations, and offsets for zones."""
     call = method.call
-    if method.convert is not None or not (call.has_rules or call.has_datetimes):
+    has_timedeltas = call.durations is not None and method.with_units is None
+    if method.convert is not None or not (call.has_rules or call.has_datetimes or has_timedeltas):
         return args, kwargs
     bound = method.__signature__.bind_partial(None, *args, **kwargs)
     sent = {name: bound.arguments[name] for name in call.names if name in bound.arguments}

@@ -2,7 +2,7 @@
 
 A parameter or field is such a duration if its annotation has `Meta(extra={"unit": "ms"})`, as the `Ttl` of the
 key-value store does. The wire, the log and the method itself have the integer. Callers pass a `timedelta` or a text
-such as "10min".
+such as "10min". A `timedelta` parameter takes such a text too.
 """
 
 import copy
@@ -117,8 +117,10 @@ def takes_duration_texts(node: shapes.Type) -> bool:
 
 def mapper_of(node: shapes.Type, name: str, default: object = None) -> _Mapper | None:
     """Return the function that converts the durations in the values of a type, or None if the type has none."""
-    if not has_durations(node):
+    if not takes_duration_texts(node):
         return None
+    if isinstance(node, shapes.TimeDeltaType):
+        return lambda value, _: _to_timedelta(value, name)
     if is_duration(node):
         # The caller has not written a default, which is therefore a bare number.
         return lambda value, convert: value if value is None or value == default else convert(value, name)
@@ -147,6 +149,16 @@ def mapper_of(node: shapes.Type, name: str, default: object = None) -> _Mapper |
             assert isinstance(node, OBJECT_TYPES), "only containers and objects have nested types"
             fields = [(each.name, mapper_of(each.type, each.name, each.default)) for each in node.fields]
             return partial(_map_fields, classes_of(node)[0], [(key, own) for key, own in fields if own])
+
+
+def _to_timedelta(duration: Any, name: str) -> Any:
+    if isinstance(duration, int | float):
+        raise TypeError(unit_needed(name, duration, "milliseconds"))
+    if isinstance(duration, str):
+        with suppress(ValueError):  # ISO 8601, which may be negative
+            return msgspec.convert(duration, timedelta)
+        return timedelta(seconds=parse_duration(duration, unit=None))
+    return duration
 
 
 def _map_items(item: _Mapper, value: Any, convert: _Convert) -> Any:

@@ -224,6 +224,14 @@ async def test_bulk_calls_have_an_outcome_each(cluster: FakeCluster, client: Cli
 
 
 @client_test()
+async def test_call_many_does_not_unpack_a_dict_or_a_string(cluster: FakeCluster, client: Client) -> None:
+    for item in ({"name": "a"}, "a"):
+        with pytest.raises(TypeError, match="needs a tuple of its arguments"):
+            await client.call_many(Register.add, [("b",), item])
+    assert not cluster.applied
+
+
+@client_test()
 async def test_call_many_raises_with_all_outcomes(cluster: FakeCluster, client: Client) -> None:
     with pytest.raises(
         BatchError, match=r"of 3 calls, 2 succeeded, 1 failed .* index 1 raised Taken"

@@ -199,3 +199,42 @@ def test_a_choice_between_two_bases_is_served():
 @pytest.mark.parametrize("spec", SHORT_NAMES.values())
 def test_a_subclass_of_a_ready_made_state_machine_is_served(spec):
     serve(type("Mine", (load_machine(spec),), {"__module__": __name__}))
+
+
+def two_bases(member, *, common="pass", combined="pass"):
+    names = {"Machine": Machine, "__name__": __name__}
+    source = f"""
+class Common(Machine):
+    {common}
+class Rooms(Common):
+    {member.format(1)}
+class Parking(Common):
+    {member.format(2)}
+class Hotel(Rooms, Parking):
+    {combined}
+"""
+    exec(source, names)  # noqa: S102
+    return names["Hotel"]
+
+
+@pytest.mark.parametrize("member", ["def fee(self): return {}", "fee: int = {}", "fee: int = 0", "fee = {}"])
+def test_two_bases_share_a_member_only_if_a_class_says_so(member):
+    with pytest.raises(MachineRefused, match="Rooms and Parking have a member 'fee' each"):
+        check_class(two_bases(member))
+    check_class(two_bases(member, common=member.format(3)))
+    check_class(two_bases(member, combined=member.format(3)))
+
+
+@pytest.mark.parametrize(
+    "member", ["PAGE = 100", "version = 1", "def session_ended(self, session, context): ..."]
+)
+def test_two_bases_may_have_an_equal_constant_or_a_hook(member):
+    check_class(two_bases(member))
+
+
+def test_a_counter_cannot_take_the_place_of_the_fencing_tokens():
+    class Billing(Locks):
+        issued: int = 0
+
+    with pytest.raises(MachineRefused, match=r"Billing\.issued .* Locks keeps its state"):
+        check_class(Billing)

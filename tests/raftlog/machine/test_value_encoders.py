@@ -236,3 +236,16 @@ def test_check_machine_finds_a_snapshot_that_loses_an_offset():
 
     with pytest.raises(CheckFailed):
         check_machine(Agenda, hash_seeds=())
+
+
+@pytest.mark.parametrize("level", [SORTED_LEVEL, KEEPS_VALUES])
+def test_a_call_within_a_command_keeps_its_zone(level):
+    class Planner(Calendar):
+        @command
+        def plan(self) -> str:
+            return self.next_day(dt.datetime(2027, 3, 27, 9, tzinfo=ZoneInfo("Europe/Paris")))
+
+    [result] = Applier(Planner, versions=Versions(level, 1)).apply(
+        Log().entry(sessionless(encode_call(Planner.plan)))
+    )
+    assert decode_result(Planner.plan, result) == Planner().plan() == "2027-03-28T09:00:00+02:00"

@@ -1,0 +1,30 @@
+"""A user's `timedelta` parameter takes text, and no bare number, in Python as in JSON."""
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from raftlog import Context, encode_call
+from tests.raftlog.machine.values.conversions import from_json, from_python
+from tests.raftlog.machine.values.support import machine_for
+
+
+@pytest.mark.parametrize("text", ["10min", "PT10M", "0:10:00"])
+def test_a_text_is_a_timedelta_in_every_entrance(text):
+    annotation, expected = list[timedelta | None], [timedelta(minutes=10), None]
+    assert from_python(annotation, [text, None]) == from_json(annotation, [text, None]) == expected
+    assert machine_for(annotation)().add([text, None]) == expected
+    assert from_python(timedelta | str, text) == text
+
+
+def test_a_bare_number_is_rejected():
+    kind = machine_for(timedelta)
+    with pytest.raises(TypeError, match="needs a unit"):
+        encode_call(kind.add, 90)
+    with pytest.raises(TypeError, match="needs a unit"):
+        kind().add(90)
+
+
+def test_a_context_takes_its_time_as_a_datetime():
+    moment = datetime(2030, 1, 31, tzinfo=UTC)
+    assert Context(log_time=moment).now == moment
