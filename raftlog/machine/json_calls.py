@@ -5,7 +5,6 @@ are arrays, is in `older_json`.
 """
 
 import base64
-import difflib
 import re
 from collections.abc import Sequence
 from functools import cache
@@ -56,6 +55,8 @@ def read_arguments(method: Method[..., ..., Any], content: bytes) -> tuple[Any, 
 def read_words(method: Method[..., ..., Any], words: Sequence[bytes]) -> tuple[Any, ...]:
     """Parse the arguments of a command line, each of which is `VALUE`, `NAME=VALUE` or `NAME:=JSON`.
 
+    A value that itself has the form `NAME=...` needs its parameter's name before it, as in `value=debug=1`.
+
     Raises:
         BadJson: the words do not match the method's parameters.
     """
@@ -72,11 +73,8 @@ def read_words(method: Method[..., ..., Any], words: Sequence[bytes]) -> tuple[A
             if name in named:
                 raise BadJson("given twice", name)
             named[name] = match["value"], bool(match["is_json"])
-        # A value may contain `=`, but a mistyped name must not silently become part of a value.
-        elif name and (similar := difflib.get_close_matches(name.lower(), form.members, 1, 0.7)):
-            raise BadJson(
-                f"unknown parameter; write {similar[0]}=..., or put NAME= before a value with =", name
-            )
+        elif name:
+            raise BadJson(_unknown_parameter(list(form.members)), name)
         else:
             positional.append((word, False))
     unnamed = [name for name in form.members if name not in named]
@@ -95,6 +93,15 @@ def read_words(method: Method[..., ..., Any], words: Sequence[bytes]) -> tuple[A
             raise error.within(name) from None
     arguments: tuple[Any, ...] = form.read(data)
     return arguments
+
+
+def _unknown_parameter(names: Sequence[str]) -> str:
+    if not names:
+        return "unknown parameter; the method has no parameters"
+    return (
+        f"unknown parameter; the method has {', '.join(names)}. To pass the whole word as a value, write its "
+        "parameter's name before it, as in PARAMETER=a=b"
+    )
 
 
 def error_fields(error: MachineError) -> dict[str, Any]:

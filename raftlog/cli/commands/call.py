@@ -74,6 +74,7 @@ def command(
 
     Give each ARG by position, or as NAME=VALUE. The method's annotations decide how it is read: text and bytes as they
     are, numbers, null and structures as JSON. NAME:=JSON is always JSON. Put -- before a value that looks like a flag.
+    An unknown NAME is rejected, so a value such as a=b needs its parameter's name: value=a=b.
 
     Exit code 3: a command may have changed the state without returning a result.
 

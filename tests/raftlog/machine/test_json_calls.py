@@ -15,7 +15,8 @@ from tests.support.varied import Store
         (KeyValue.put, [b"null", b'{"base64": "/w=="}'], ("null", b'{"base64": "/w=="}')),
         (KeyValue.put, [b"k", b'value:={"base64": "/w=="}'], ("k", b"\xff")),
         (KeyValue.put, [b"\xff\xfe", b"key=k"], ("k", b"\xff\xfe")),
-        (KeyValue.put, [b"k", b"debug=1"], ("k", b"debug=1")),
+        (KeyValue.put, [b"k", b"value=debug=1"], ("k", b"debug=1")),
+        (KeyValue.put, [b"a/b=c", b"where a=1"], ("a/b=c", b"where a=1")),
         (KeyValue.put, [b"k", b"value=key=1"], ("k", b"key=1")),
         (KeyValue.put, [b"k", b""], ("k", b"")),
         (KeyValue.compare_and_set, [b"k", b"null", b"12"], ("k", None, b"12")),
@@ -32,7 +33,10 @@ def test_words_are_read_by_the_annotations(method, words, arguments):
 @pytest.mark.parametrize(
     "method, words, message",
     [
-        (KeyValue.scan, [b"prefx=a"], "write prefix="),
+        (KeyValue.scan, [b"prefx=a"], "prefx: unknown parameter; the method has prefix, after, limit"),
+        (KeyValue.scan, [b"x=1"], "x: unknown parameter.* as in PARAMETER=a=b"),
+        (KeyValue.put, [b"k", b"x:=1"], "x: unknown parameter"),
+        (KeyValue.put, [b"k", b"dry-run="], "dry_run: unknown parameter"),
         (KeyValue.get, [b"a", b"b"], "at most 1 argument"),
         (KeyValue.get, [b"key=a", b"key=b"], "key: given twice"),
         (KeyValue.put, [b"k"], "value: missing"),
