@@ -183,7 +183,7 @@ class Position(msgspec.Struct, frozen=True, order=True, array_like=True, dict=Tr
             return cls.of_shards([cls.parse(f"{part}@{mixed['cluster']}-{group}") for part, group in pairs])
         parts = place.split(".")
         if not 1 <= len(parts) <= 3 or not all(part.isascii() and part.isdigit() for part in parts):
-            raise ValueError(f"{text!r} is no position: write an entry's index, such as 17, or 17.0.2")
+            raise ValueError(f"{text!r} is no position: write three numbers, as in 17.0.2")
         if at_sign and not _HISTORY.fullmatch(history):
             raise ValueError(
                 f"{text!r} is no position: copy it whole, with the history, as in 17.0.2@8c1f0a52e9b7d634-0"
@@ -242,11 +242,19 @@ missed. Commands that are in flight during that read may fall on either side.
 
 
 def parse_start(text: str) -> Position | Now:
-    """Parse the start of a subscription: a position, or `now`.
+    """Parse the start of a subscription: a position such as `17.0.2`, or `now`.
+
+    A bare number is rejected, because it may be a key's version or another count, and a stream from that entry would
+    skip or repeat events. 0 and 1 are the beginning by any count.
 
     Raises:
         ValueError: the text is neither a position nor `now`.
     """
+    if text.isascii() and text.isdigit() and text.lstrip("0") not in ("", "1"):
+        raise ValueError(
+            f"{text!r} is no position: give a position that the stream has sent, `now`, or INDEX.0.0 for an entry of "
+            "the log. To start after a key's version, use /kv-changes?since= or `raftlog kv watch --since`"
+        )
     try:
         return NOW if text == NOW.value else Position.parse(text)
     except ValueError as error:

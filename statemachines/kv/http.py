@@ -597,7 +597,7 @@ ROUTES = (
         name="kv.watch",
         parameters=[
             _PREFIX,
-            _parameter("from", "A position, or `now`, to skip the current values."),
+            _parameter("from", "An id of this stream, or `now`, to skip the current values."),
             _LAST_EVENT,
         ],
         responses=_events(reset=Marker, changes=Changes, ready=Marker),

@@ -20,7 +20,6 @@ from raftlog.machine.json_form import class_form
 from raftlog.machine.serialization import approximate_size
 from raftlog.machine.values.type_tree import is_native
 from raftlog.server.access import AccessRole
-from raftlog.server.http.call_runner import INDEX_HEADER
 from raftlog.server.http.routing import (
     PERMIT,
     TYPED_ERRORS,
@@ -73,9 +72,7 @@ def event_routes(machines: HttpMachines, *, v1: bool = False) -> Sequence[Route]
         format_position = str if machines.level >= BEGINS_HISTORY else _without_history
         start = event_start(request) or BEGINNING
         if await is_beyond_log(machine, start):
-            reason = (
-                f"the log of {machine.name} ends before {start}: give an event's id, a {INDEX_HEADER}, or now"
-            )
+            reason = f"the log of {machine.name} ends before {start}: give an event's id, or now"
             raise HttpRefused(400, reason, fields={"path": "from"})
         async with machine.client.subscribe(*event_classes, start=start, prefix=prefix) as events:
             try:
@@ -259,7 +256,7 @@ def event_start(request: web.Request) -> Position | Now | None:
 async def is_beyond_log(machine: TargetMachine, start: Position | Now | None) -> bool:
     """Return whether a start lies after the log's end, so that a stream would silently skip the next events.
 
-    Such a number is no position, but for example a key's version. Raises CallFailed if no leader can tell.
+    Raises CallFailed if no leader can tell.
     """
     if not isinstance(start, Position) or start.history or start <= BEGINNING or machine.shards:
         return False

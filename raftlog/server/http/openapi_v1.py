@@ -39,7 +39,7 @@ _COMMAND_STATUSES = {
 }
 _STRING = {"type": "string"}
 _FROM = (
-    "A position in the log, such as a response's Raftlog-Index plus one, or `now` to skip the history. "
+    "An event's id, `now` to skip the history, or `INDEX.0.0`, where INDEX may be a Raftlog-Index plus one. "
     "A position beyond the log's end gets a 400."
 )
 _TIMEOUT = {

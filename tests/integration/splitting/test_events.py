@@ -299,7 +299,7 @@ async def test_http_streams_of_a_limited_role_cross_a_split(tmp_path):
         await split((entry, holder), "store", 2)
         for key in keys:
             await ada.put(f"/kv/{key}?timeout=60", data="new")
-        async with guest.get(f"/kv-watch?prefix=app/&from={int(index) + 1}") as watch:
+        async with guest.get(f"/kv-watch?prefix=app/&from={int(index) + 1}.0.0") as watch:
             event = await next_event(watch)
             assert event["event"] == "changes"
             assert "old" not in event["data"]

@@ -108,7 +108,7 @@ async def test_malformed_headers_positions_and_console_actions(tmp_path):
         for body in (b'{"node": "-1", "address": ""}', b'{"unknown":' + b"[" * 100_000):
             assert (await send(server, "POST /console/transfer", body))[0] == 400
         for path in ("/events", "/v1/events", "/kv-watch"):
-            assert (await send(server, f"GET {path}?from={2**64}"))[0] == 400, path
+            assert (await send(server, f"GET {path}?from={2**64}.0.0"))[0] == 400, path
         for header, status in [
             ("Host: [", 400),
             ("Host: \xff", 421),
@@ -149,12 +149,26 @@ async def test_a_stream_never_waits_for_a_position_beyond_the_log(tmp_path):
     ):
         index = int((await http.put("/kv/k", data="v")).headers["Raftlog-Index"])
         for path in ("/events", "/v1/events"):
-            assert (await send(server, f"GET {path}?from=500"))[0] == 400
-        async with http.get("/kv-watch?from=500") as watch:
+            assert (await send(server, f"GET {path}?from=500.0.0"))[0] == 400
+        async with http.get("/kv-watch?from=500.0.0") as watch:
             assert await watch.content.readline() == b"event: reset\n"
         for path in ("/events", "/kv-watch"):
-            async with http.get(f"{path}?from={index + 1}") as stream:
+            async with http.get(f"{path}?from={index + 1}.0.0") as stream:
                 assert (await stream.content.readline()).startswith(b"id: ")
+
+
+async def test_a_keys_version_is_no_start_of_a_stream(tmp_path):
+    async with (
+        member(tmp_path / "n1", Store, http=HERE) as server,
+        aiohttp.ClientSession(f"http://{server.http_address}") as http,
+    ):
+        for _ in range(2):
+            version = (await http.put("/kv/k", data="v")).headers["ETag"].strip('"')
+        for path in ("/events", "/v1/events", "/kv-watch"):
+            for start in ({"params": {"from": version}}, {"headers": {"Last-Event-ID": version}}):
+                async with http.get(path, **start) as response:
+                    assert response.status == 400
+                    assert "/kv-changes?since=" in await response.text()
 
 
 async def test_a_starting_node_lets_a_browser_reconnect(tmp_path):

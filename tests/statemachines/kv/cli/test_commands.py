@@ -147,6 +147,7 @@ def test_what_the_store_refuses(node: str, tmp_path: Path) -> None:
         "put k --flie f",
         "put k v --level",
         "watch --from yesterday",
+        "watch --from 17",
         "delete",
         "delete --prefix --yes",
         "ttl k 5 --remove",
