@@ -237,6 +237,7 @@ async def _salvage(world: World, hosts: Sequence[Host], file: Path) -> None:
                 load_machine=load,
                 clock=survivors[0].clock,
                 others=dict(others),
+                accept_torn=True,
                 checked=False,  # the simulator compares the whole state
             )
         finally:

@@ -101,6 +101,8 @@ class BackupOptions(msgspec.Struct, frozen=True, kw_only=True):
 
     latest: bool = False
     """Use the newest existing snapshot, instead of taking a new snapshot that has all acknowledged writes."""
+    accept_torn: bool = False
+    """Allow `latest` for a state machine with attached groups, whose transactions may then be torn."""
     from_leader: bool = False
     """Prefer the leader as the source. Otherwise the leader is tried last, to spare it the load."""
     replace: bool = False
@@ -144,10 +146,11 @@ async def back_up(
     If an empty parent of a finished split cannot be copied, the backup omits all such parents, and also removes them
     from its list. They have only old events, which no backup has.
 
-    A state machine and its attached groups are copied at one checkpoint. With `latest`, `on_note` gets a warning.
+    A state machine and its attached groups are copied at one checkpoint. `latest` has no checkpoint, so it needs
+    `accept_torn` for such groups, and `on_note` then gets a warning.
 
     Raises:
-        CannotBackUp: no node can provide some group's state.
+        CannotBackUp: no node can provide some group's state, or transactions may be torn.
         CannotWrite: the file cannot be written.
     """
     cluster = _Cluster(operator, await _find_cluster(operator, addresses))
@@ -523,6 +526,8 @@ class _GroupCopy:
         listed = {META_GROUP, *(group.id for group in cluster.listed.groups)}
         if not self._takes_snapshot and listed != cluster.present_groups():
             raise _MachinesChanged
+        if self._options.latest and not self._options.accept_torn and (torn := uncut_warnings(groups)):
+            raise CannotBackUp(f"{torn[0]}. Leave out --latest, or add --accept-torn")
         if (empty := groups.empty_parents) and (cluster.omits_parents or cluster.has_leaderless_parent()):
             cluster.listed = msgspec.structs.replace(groups.without(empty), changes=groups.changes + 1)
         self._writer.restart(msgspec.structs.replace(self._writer.header, groups=cluster.groups()))

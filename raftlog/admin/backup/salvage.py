@@ -199,6 +199,7 @@ async def salvage(
     others: Mapping[Path, OfflineNode] | None = None,
     earlier: EarlierBackup | None = None,
     accept_loss: Collection[str] = (),
+    accept_torn: bool = False,
     checked: bool = True,
     replace: bool = False,
     runtime: Mapping[str, str] | None = None,
@@ -226,6 +227,7 @@ async def salvage(
         others: further surviving nodes, by directory. Each group is taken from the most up-to-date node.
         earlier: provides the placed groups of which the survivors have no more than this backup.
         accept_loss: the names of state machines or shards that may be outdated or missing.
+        accept_torn: allow state machines with attached groups, whose transactions may be torn.
         checked: fail if the replay differs from what was acknowledged, or may differ because the code or its
             surroundings have changed. Otherwise only warn.
         clock: generates the snapshot ids and dates the backup.
@@ -238,7 +240,7 @@ async def salvage(
 
     Raises:
         CannotSalvage: a group lacks the snapshot that its log starts from, a group is outdated or missing, the
-            state machine does not match, or the replay differs.
+            state machine does not match, the replay differs, or transactions may be torn.
         CannotWrite: the file cannot be written.
         DiskError: the scratch directory cannot be written.
     """
@@ -325,6 +327,8 @@ async def salvage(
     with BackupWriter(file, header, replace=replace, failpoints=failpoints) as writer, old_codes:
         # Group 0 goes first, because its state determines which other groups exist.
         listed = (await write(*best[META_GROUP], machine)).groups or NO_GROUPS
+        if not accept_torn and (torn := uncut_warnings(listed)):
+            raise CannotSalvage(f"{torn[0]}. Restore an earlier backup or an archive, or add --accept-torn")
         coverage = coverage_of(survivors, listed)
         coverage |= {
             entry.id: Coverage.MISSING

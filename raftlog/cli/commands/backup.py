@@ -53,6 +53,11 @@ def command() -> None:
 _latest_option = click.option(
     "--latest", is_flag=True, help="Use the newest existing snapshot instead of taking a new one."
 )
+_accept_torn_option = click.option(
+    "--accept-torn",
+    is_flag=True,
+    help="With --latest: copy spread topics, although transactions may be torn.",
+)
 
 
 @command.command("take")
@@ -60,6 +65,7 @@ _latest_option = click.option(
 @click.option("--to", "file", type=FILE, required=True, help="The file to write.")
 @click.option("--replace", is_flag=True, help="Overwrite the file if it exists.")
 @_latest_option
+@_accept_torn_option
 @click.option("--from-leader", is_flag=True, help="Ask the leader first; otherwise it is asked last.")
 @click.option(
     "--patience",
@@ -122,10 +128,13 @@ def take_command(invocation: Invocation, /, file: Path, **options: Any) -> None:
     help="Keep running, and take a backup at this interval, such as 6h or 30min.  [default: once]",
 )
 @_latest_option
+@_accept_torn_option
 @tls_options
 @json_option
 @click.pass_obj
-def keep_command(invocation: Invocation, folder: Path, count: int, every: float | None, latest: bool) -> None:
+def keep_command(
+    invocation: Invocation, /, folder: Path, count: int, every: float | None, **options: Any
+) -> None:
     """Add a backup of the cluster at ADDR... to a folder, verify it, and remove the oldest backups.
 
     Files are named after their time in UTC, such as 2026-05-01T06-00-00Z.backup. Files with other names and backups
@@ -145,7 +154,7 @@ def keep_command(invocation: Invocation, folder: Path, count: int, every: float 
 
     async def keep(operator: Operator, addresses: list[str]) -> None:
         backups, members = BackupFolder(folder, keep=count), Members(operator, addresses)
-        await _run_schedule(backups, operator, members, BackupOptions(latest=latest), every, report)
+        await _run_schedule(backups, operator, members, BackupOptions(**options), every, report)
 
     invocation.run(keep)
 

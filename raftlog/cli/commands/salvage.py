@@ -90,6 +90,7 @@ _LOSSES = {
     multiple=True,
     help="Let this state machine or shard begin empty if it is missing, or from an outdated replica.",
 )
+@click.option("--accept-torn", is_flag=True, help="Salvage spread topics, although transactions may be torn.")
 @click.option(
     "--unchecked", is_flag=True, help="Continue even if the replay may differ from what was acknowledged."
 )
@@ -106,6 +107,7 @@ def command(
     others: tuple[Path, ...],
     backup: Path | None,
     accept_loss: tuple[str, ...],
+    accept_torn: bool,
     unchecked: bool,
 ) -> None:
     """Show what the stopped node in DIR holds and, with --to, write a backup of it for `raftlog restore`.
@@ -143,6 +145,7 @@ def command(
             replace=replace,
             damaged=damaged,
             checked=not unchecked,
+            accept_torn=accept_torn,
         )
     )
     lines = [line for survivor in survivors.values() for line in _survivor_lines(survivor)]
@@ -175,6 +178,7 @@ async def _salvage(
     replace: bool,
     damaged: bool,
     checked: bool,
+    accept_torn: bool,
 ) -> tuple[Survivors, tuple[Manifest, ...]]:
     """Read the survivors' directories, and write the backup if `file` is given.
 
@@ -199,7 +203,14 @@ async def _salvage(
         if not damaged and (failed := _damage_error(survivors)) is not None:
             raise failed
         return survivors, await _write_backup(
-            survivors, file, flags, earlier, accept_loss, replace=replace, checked=checked
+            survivors,
+            file,
+            flags,
+            earlier,
+            accept_loss,
+            replace=replace,
+            checked=checked,
+            accept_torn=accept_torn,
         )
 
 
@@ -255,6 +266,7 @@ async def _write_backup(
     *,
     replace: bool,
     checked: bool,
+    accept_torn: bool,
 ) -> tuple[Manifest, ...]:
     (directory, offline), *others = survivors.items()
     machine_class = find_machine(flags[0])
@@ -277,6 +289,7 @@ async def _write_backup(
                 others=dict(others),
                 earlier=earlier,
                 accept_loss=[name.lower() for name in accept_loss],
+                accept_torn=accept_torn,
                 checked=checked,
                 clock=SystemClock(),
                 replace=replace,

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from raftlog.admin.backup.online import BackupOptions
-from raftlog.admin.backup.salvage import salvage
+from raftlog.admin.backup.online import BackupOptions, CannotBackUp
+from raftlog.admin.backup.salvage import CannotSalvage, salvage
 from raftlog.admin.snapshots import take_snapshot
 from raftlog.node.snapshots.schedule import KEPT_SNAPSHOTS
 from raftlog.testing.loop import run
@@ -76,17 +76,20 @@ def test_snapshots_stay_only_while_the_backup_asks_and_it_starts_over_without_th
 
 
 @cluster_test(machine=Topics)
-async def test_a_backup_of_the_latest_snapshots_warns_and_its_topics_serve(world, tmp_path):
+async def test_a_backup_of_the_latest_snapshots_needs_consent_and_its_topics_serve(world, tmp_path):
     nodes = SimNodes(world)
     async with spread_topics(world) as copier:
         for group in (3, 1, 0, 2):
             await replace_snapshots(world, copier, group)
-        await back_up_to(nodes, tmp_path / "backup", BackupOptions(latest=True))
+        with pytest.raises(CannotBackUp, match=r"no consistent cut.*--accept-torn"):
+            await back_up_to(nodes, tmp_path / "backup", BackupOptions(latest=True))
+        assert not list(tmp_path.glob("backup*"))
+        await back_up_to(nodes, tmp_path / "backup", BackupOptions(latest=True, accept_torn=True))
     assert ["no consistent cut" in note for note in nodes.notes] == [True]
     assert await copied_in(tmp_path / "backup", Topics, is_cut=False) == 6
 
 
-def test_a_salvage_that_loses_a_record_group_warns_and_its_topics_serve(tmp_path):
+def test_a_salvage_that_loses_a_record_group_needs_consent_and_its_topics_serve(tmp_path):
     folder, file, warnings = tmp_path / "node", tmp_path / "backup", []
 
     async def scenario(world):
@@ -94,7 +97,7 @@ def test_a_salvage_that_loses_a_record_group_warns_and_its_topics_serve(tmp_path
             await copier.run(2)
         await copy_directory(next(host for host in world.hosts if host not in hosts_of(world, 3)), folder)
 
-    async def write():
+    async def write(**options):
         await salvage(
             folder,
             await offline_node_of(folder),
@@ -104,10 +107,15 @@ def test_a_salvage_that_loses_a_record_group_warns_and_its_topics_serve(tmp_path
             accept_loss=["topics"],
             clock=SystemClock(),
             on_warning=warnings.append,
+            **options,
         )
 
     run_cluster(scenario, machine=Topics)
-    asyncio.run(write())
+    with pytest.raises(CannotSalvage, match=r"no consistent cut.*--accept-torn"):
+        asyncio.run(write())
+    assert not list(tmp_path.glob("backup*"))
+    warnings.clear()
+    asyncio.run(write(accept_torn=True))
     assert ["is not checked" in warning for warning in warnings[:-1]] == [True] * 3
     assert "no consistent cut" in warnings[-1]
     assert run(copied_in(file, Topics, is_cut=False), seed=1) == 2
