@@ -103,6 +103,8 @@ class Follower:
         self._scan = InitialScan()
         self.subscription: Subscription[KeyEvent] | None = None
         """The subscription, once `changes` has created it."""
+        self._ahead = deque[tuple[KeyEvent, Position]]()
+        """The changes that `read_until` has received beyond its end."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -171,18 +173,31 @@ class Follower:
 
         def apply(step: Step) -> None:
             for event in step.events:
-                if isinstance(event, BulkDeleted) and not event.whole:
-                    raise ScanAgain("deletion")
-                on_change(event)
+                on_change(_replayable(event))
 
         self._read = self._client.at(Level.LINEARIZABLE).call_with_position
         try:
             on_page(await self.next_page())
             if self.has_pages:
                 await self._scan_while_receiving(on_page, apply)
-            await self._catch_up(apply)
+            await self._receive_until(lambda: self.is_caught_up, apply)
         except HistoryChanged:
             raise ScanAgain("restore") from None
+
+    async def read_until(self, end: Position, on_change: Callable[[KeyEvent], object]) -> None:
+        """Pass on exactly the further changes before `end`, a position in a single stream. Raises like `read_instant`.
+
+        This follows `read_instant`. Later changes are held back for the next call of this method.
+        """
+        try:
+            await self._receive_until(
+                lambda: self.changes.position.has_reached(end),
+                lambda step: self._ahead.extend(zip(step.events, step.places, strict=True)),
+            )
+        except HistoryChanged:
+            raise ScanAgain("restore") from None
+        while self._ahead and self._ahead[0][1] < end:
+            on_change(_replayable(self._ahead.popleft()[0]))
 
     async def _scan_while_receiving(
         self, on_page: Callable[[Sequence[Item | Entry]], object], apply: Callable[[Step], None]
@@ -211,8 +226,8 @@ class Follower:
         for step in received:
             apply(self._unseen(step))
 
-    async def _catch_up(self, apply: Callable[[Step], None]) -> None:
-        while not self.is_caught_up:
+    async def _receive_until(self, is_done: Callable[[], bool], apply: Callable[[Step], None]) -> None:
+        while not is_done():
             # A scan reports an outage, whereas a subscription has no deadline.
             if self.changes.unavailable_shards:
                 raise ScanAgain("outage")
@@ -229,6 +244,13 @@ class Follower:
             if isinstance(event, BulkDeleted) or not self._scan.shows(event.key, at)
         ]
         return Step(tuple(event for event, _ in pairs), tuple(at for _, at in pairs), step.position)
+
+
+def _replayable(event: KeyEvent) -> KeyEvent:
+    """Return an event, or raise `ScanAgain` if the event does not say which keys it has removed."""
+    if isinstance(event, BulkDeleted) and not event.whole:
+        raise ScanAgain("deletion")
+    return event
 
 
 async def load_items(client: Client, prefix: str, page_keys: int) -> tuple[dict[str, Item], Follower]:

@@ -62,6 +62,8 @@ class Record(msgspec.Struct, array_like=True, gc=False):
     """Whether the key ends with a lease or a session."""
     flags: int = 0
     """The number that Consul stores with a key."""
+    expiry_unknown: bool = False
+    """Whether the key was replaced or removed before the export could read its TTL or lease."""
 
 
 def own_lines(records: Iterable[Record], prefix: str, position: str) -> Iterator[bytes]:
@@ -74,6 +76,8 @@ def own_lines(records: Iterable[Record], prefix: str, position: str) -> Iterator
             line["ttl_ms"] = record.ttl
         if record.leased:
             line["leased"] = True
+        if record.expiry_unknown:
+            line["expiry_unknown"] = True
         count += 1
         yield _json(line) + b"\n"
     yield _json({"end": True, "keys": count}) + b"\n"
@@ -107,6 +111,7 @@ class _OwnKey(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     value_base64: str | None = None
     ttl_ms: Annotated[int, msgspec.Meta(ge=1, le=MAX_TTL)] | None = None
     leased: bool = False
+    expiry_unknown: bool = False
 
 
 class _ConsulKey(msgspec.Struct, forbid_unknown_fields=True, gc=False):
@@ -221,7 +226,7 @@ class FileReader:
                 )
             except UnicodeEncodeError:
                 raise self._json.error("the value is not valid Unicode: use `value_base64`") from None
-            yield Record(entry.key, value, entry.ttl_ms, entry.leased)
+            yield Record(entry.key, value, entry.ttl_ms, entry.leased, expiry_unknown=entry.expiry_unknown)
         raise BadFile('it is truncated, because its last line {"end":true,...} is missing: export again')
 
     def _convert(self, value: object, kind: type[T]) -> T:

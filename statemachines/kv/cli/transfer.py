@@ -9,7 +9,7 @@ import os
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import timedelta
-from itertools import groupby
+from itertools import batched, groupby
 from operator import attrgetter
 from typing import BinaryIO, cast
 
@@ -40,6 +40,9 @@ BATCH_KEYS = 1000
 _BATCH_BYTES = 256 << 10
 _COMMAND_BYTES = 1 << 20
 _EXPORT_ATTEMPTS = 3
+_EXPIRY_ROUNDS = 30
+"""How often an export moves to a later instant, in search of an instant at which it knows every key's expiry."""
+_CONCURRENT_READS = 100
 _SILENT = "no node sends the changes that were made during the export: export again"
 _REPLACED = "the store was restored or replaced during the export: export again"
 
@@ -79,7 +82,6 @@ class StoreExport:
         self._scratch = scratch
         self._parts: list[Export] = []
         self.position = Position(0)
-        self.unknown_ttls = 0
 
     async def read(self, client: Client, report: Callable[[int], None]) -> None:
         """Read one shard after the other. Raises like `Export.read`."""
@@ -107,7 +109,7 @@ class StoreExport:
                 raise
         # The events of a named shard end at its split. Those of the whole store continue, so read all shards at once.
         self._scratch.truncate(start)
-        self._parts, self.unknown_ttls = [], 0
+        self._parts = []
         await self._read_shards(client, [client], report)
 
     async def _read_shards(
@@ -116,7 +118,6 @@ class StoreExport:
         for shard in shards:
             self._parts.append(part := Export(self._prefix, self._scratch))
             await part.read(shard, lambda _: report(sum(each.keys for each in self._parts)))
-            self.unknown_ttls += part.unknown_ttls
         positions = [part.position for part in self._parts]
         self.position = positions[0] if shards[0] is client else Position.of_shards(positions)
         if shards[0] is not client:  # the later shards' names may have passed to a new store
@@ -132,7 +133,9 @@ class StoreExport:
 class Export:
     """The keys with a prefix as they were at one position of the log, although other clients write meanwhile.
 
-    Events do not carry TTLs, so the TTL of a key that was written during the scan is read just after the scan.
+    Events do not carry expiries, so the expiry of a key that was written during the scan is read afterwards, and
+    counts only if the key still has that version. Otherwise the export moves on to a later position. If keys keep
+    changing faster than they can be read, their records say that the expiry is unknown.
     """
 
     def __init__(self, prefix: str, scratch: BinaryIO) -> None:
@@ -146,14 +149,14 @@ class Export:
         """The position that the export shows, once `read` has returned."""
         self.keys = 0
         """The number of keys that were scanned so far."""
-        self.unknown_ttls = 0
-        """The number of keys that were written during the scan, and removed before their TTL could be read."""
         self._scratch.truncate(self._start)
         self._pages = _Spool(self._scratch, Entry)
         self._changed: dict[str, Entry] = {}
         """The last change of each key before `position`. A removed key has the value None."""
         self._deletions: dict[str, BulkDeleted] = {}
         """The last bulk deletion of each prefix."""
+        self._expiries: dict[tuple[str, int], Entry] = {}
+        """The entries that were read after the scan, without their values, by key and version."""
 
     async def read(self, client: Client, report: Callable[[int], None] = lambda keys: None) -> None:
         """Read the keys from the cluster, and call `report` with their number so far.
@@ -175,7 +178,6 @@ class Export:
                     "export again, or raise `raftlog serve --event-bytes`"
                 ) from error
             else:
-                await self._read_ttls(client)
                 return
         raise ExportFailed("leases with many keys kept ending during the export: export again")
 
@@ -185,10 +187,14 @@ class Export:
         changed = sorted(self._changed.values(), key=by_key)
         for key, entries in groupby(heapq.merge(self._pages, changed, key=by_key), by_key):
             entry = max(entries, key=attrgetter("version"))  # in a tie, the page wins with its exact TTL
-            is_deleted = any(is_deleted_by(deletion, entry) for deletion in self._deletions.values())
-            if entry.value is not None and not is_deleted:
-                leased = entry.lease is not None or entry.session
-                yield Record(key, entry.value, None if leased else entry.ttl, leased)
+            if entry.value is None or self._is_deleted(entry):
+                continue
+            expiry = self._expiries.get((key, entry.version)) if entry is self._changed.get(key) else entry
+            if expiry is None:
+                yield Record(key, entry.value, expiry_unknown=True)
+            else:
+                leased = expiry.lease is not None or expiry.session
+                yield Record(key, entry.value, None if leased else expiry.ttl, leased)
 
     async def _scan(self, client: Client, report: Callable[[int], None]) -> None:
         def add_page(page: Sequence[Item | Entry]) -> None:
@@ -199,6 +205,7 @@ class Export:
         async with Follower(client, self._prefix, page_keys=BATCH_KEYS, with_ttls=True) as follower:
             await follower.read_instant(add_page, self._apply)
             self.position = follower.changes.position
+            await self._find_expiries(client, follower)
 
     def _apply(self, event: KeyEvent) -> None:
         if isinstance(event, BulkDeleted):
@@ -206,18 +213,45 @@ class Export:
         else:
             self._changed[event.key] = Entry(event.key, event.value, event.version, len(event.value or b""))
 
-    async def _read_ttls(self, client: Client) -> None:
-        written = [entry for entry in self._changed.values() if entry.value is not None]
-        for first in range(0, len(written), 100):
-            batch = written[first : first + 100]
-            found = await asyncio.gather(*(client.call(KeyValue.get_entry, entry.key) for entry in batch))
-            for entry, current in zip(batch, found, strict=True):
-                if current is None:
-                    self.unknown_ttls += 1
-                else:
-                    self._changed[entry.key] = msgspec.structs.replace(
-                        current, value=entry.value, version=entry.version
-                    )
+    def _is_deleted(self, entry: Entry) -> bool:
+        return any(is_deleted_by(deletion, entry) for deletion in self._deletions.values())
+
+    async def _find_expiries(self, client: Client, follower: Follower) -> None:
+        """Read the expiries of the changed keys, and advance `position` until none of those reads came too late."""
+        busy = set[str]()
+        await self._read_expiries(client, self._keys_without_expiry())
+        for _ in range(_EXPIRY_ROUNDS):
+            if not (missed := self._keys_without_expiry()):
+                return
+            # A key that is written all the time is known only at the position of its read, so move exactly there.
+            # Keys that were missed in earlier rounds come along, or two such keys would be missed in turn.
+            busy = {key for key in busy if self._changed[key].value is not None}.union(missed)
+            positions = await self._read_expiries(client, sorted(busy))
+            if self.position.shards or any(each.history != self.position.history for each in positions):
+                return  # a split has begun, and the keys are no longer in one stream
+            self.position = max(self.position, *positions)
+            await follower.read_until(self.position, self._apply)
+            await self._read_expiries(client, self._keys_without_expiry())
+
+    def _keys_without_expiry(self) -> list[str]:
+        return [
+            key
+            for key, entry in self._changed.items()
+            if entry.value is not None
+            and (key, entry.version) not in self._expiries
+            and not self._is_deleted(entry)
+        ]
+
+    async def _read_expiries(self, client: Client, keys: Sequence[str]) -> list[Position]:
+        """Record the present expiries of keys, and return the position of each read."""
+        positions = []
+        for batch in batched(keys, _CONCURRENT_READS, strict=False):
+            reads = (client.call_with_position(KeyValue.get_entry, key) for key in batch)
+            for entry, position in await asyncio.gather(*reads):
+                positions.append(position)
+                if entry is not None:
+                    self._expiries[entry.key, entry.version] = msgspec.structs.replace(entry, value=None)
+        return positions
 
 
 class Import:
@@ -229,8 +263,8 @@ class Import:
         """Read and validate all records.
 
         Args:
-            lease_ttl: the TTL in milliseconds for keys that had a lease. `inf` makes them permanent, and None skips
-                them.
+            lease_ttl: the TTL in milliseconds for keys that had a lease or an unknown expiry. `inf` makes them
+                permanent, and None skips and counts them.
 
         Raises:
             BadFile: the file is invalid, or over a limit.
@@ -239,7 +273,7 @@ class Import:
         self.written = 0
         """The number of keys that the cluster has acknowledged."""
         self.counts = Counter[str]()
-        """The number of keys of each kind in `INVALID` and `WARNINGS`."""
+        """The number of keys of each kind in `INVALID`, `LEASED`, `FLAGS` and `WARNINGS`."""
         self.examples: dict[str, str] = {}
         """The first key of each kind, quoted."""
         self._puts = _Spool(scratch, Record)
@@ -299,9 +333,9 @@ class Import:
 
     def _accept(self, record: Record, size: int, lease_ttl: float | None) -> bool:
         """Return whether to write a record, and count what cannot be carried over."""
-        if record.leased:
+        if record.leased or record.expiry_unknown:
             if lease_ttl is None:
-                return self._count("leased", record)
+                return self._count("leased" if record.leased else "expiry_unknown", record)
             record.ttl = None if lease_ttl == float("inf") else int(lease_ttl)
         try:
             key_bytes = len(record.key.encode())
@@ -336,9 +370,13 @@ INVALID = {
     "value_too_large": "keys whose value does not fit into a command of 1 MiB",
 }
 """The kinds of keys that the store cannot hold."""
+LEASED = {
+    "leased": "keys that had a lease or session",
+    "expiry_unknown": "keys that changed too fast for the export to read their expiry",
+}
+"""The kinds of keys whose lifetime the file does not state."""
+FLAGS = {"flags": "keys with Consul's flags"}
 WARNINGS = {
-    "leased": "keys skipped because they had a lease or session (--lease-ttl imports them)",
-    "flags": "keys that lose their Consul flags",
     "key_replaced": "keys with U+FFFD, which the exporting program may have put in the place of other bytes",
 }
 

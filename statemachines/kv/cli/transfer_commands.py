@@ -34,8 +34,11 @@ from statemachines.kv.cli.output import keys_text, progress_bar
     default="raftlog",
     help="`consul` is for `consul kv import`, and has no TTLs.",
 )
+@click.option(
+    "--drop-ttls", is_flag=True, help="With --format consul: export expiring keys as permanent keys."
+)
 @click.pass_obj
-def export(raftlog: Invocation, prefix: str, output: str, format_: str) -> None:
+def export(raftlog: Invocation, prefix: str, output: str, format_: str, drop_ttls: bool) -> None:
     """Print the keys that start with PREFIX as JSON Lines, as they were at one instant, with their remaining TTLs.
 
     Other clients may write meanwhile. Each shard has its own instant. The keys pass through a file in TMPDIR.
@@ -51,6 +54,9 @@ def export(raftlog: Invocation, prefix: str, output: str, format_: str) -> None:
 
     if raftlog.json and output == "-":
         raise click.UsageError("--json prints a summary, so name a file for the keys with --output")
+    is_own = format_ == "raftlog"
+    if drop_ttls and is_own:
+        raise click.UsageError("--drop-ttls needs --format consul")
     counts = Counter[str]()
     with TemporaryFile() as scratch, _output(raftlog, output) as file, progress_bar() as bar:
         state = StoreExport(prefix, scratch)
@@ -66,23 +72,29 @@ def export(raftlog: Invocation, prefix: str, output: str, format_: str) -> None:
                 list(client.follow(read))
             except ExportFailed as error:
                 raise raftlog.refuse(f"{error}; nothing was written") from error
+        if not (is_own or drop_ttls) and (expiring := next(filter(_may_expire, state.records()), None)):
+            raise raftlog.refuse(
+                f"Consul's format has no TTLs, so keys such as {expiring.key[:100]!r} would never expire: "
+                "--drop-ttls exports them as permanent keys; nothing was written"
+            )
 
         def records() -> Iterator[Record]:
             for record in bar.track(state.records(), total, description="writing"):
                 counts["keys"] += 1
-                counts["expiring"] += record.leased or record.ttl is not None
+                counts["expiring"] += _may_expire(record)
+                counts["unknown"] += record.expiry_unknown
                 yield record
 
         if file.isatty():
             bar.stop()  # the bar would overwrite the keys
-        is_own = format_ == "raftlog"
         file.writelines(
             own_lines(records(), prefix, str(state.position)) if is_own else consul_lines(records())
         )
     warnings = []
-    if state.unknown_ttls:
+    if is_own and counts["unknown"]:
         warnings.append(
-            f"keys removed just after the export, which may lack their TTL: {state.unknown_ttls:,}"
+            f"keys that changed too fast to read their expiry: {counts['unknown']:,}; "
+            "`import` will need --lease-ttl or --skip-leased"
         )
     if not is_own and counts["expiring"]:
         warnings.append(f"keys that lose their TTL or lease in Consul's format: {counts['expiring']:,}")
@@ -100,6 +112,10 @@ def export(raftlog: Invocation, prefix: str, output: str, format_: str) -> None:
     metavar="TIME",
     help="Import the keys that had a lease or session, with this TTL; `inf` makes them permanent.",
 )
+@click.option("--skip-leased", is_flag=True, help="Skip the keys that had a lease or session.")
+@click.option(
+    "--drop-flags", is_flag=True, help="Import the keys that have Consul's flags, without the flags."
+)
 @click.option("--skip-invalid", is_flag=True, help="Skip the keys that the store cannot hold.")
 @click.option(
     "--base64/--plain",
@@ -113,6 +129,8 @@ def import_(
     raftlog: Invocation,
     file: BinaryIO,
     lease_ttl: float | None,
+    skip_leased: bool,
+    drop_flags: bool,
     skip_invalid: bool,
     dry_run: bool,
     is_base64: bool | None = None,
@@ -127,14 +145,16 @@ def import_(
 
     Keys get new versions, and TTLs count from the import. Revisions, history, leases, sessions, locks, and Consul's
     flags, namespaces and partitions are not carried over. A key that is not UTF-8, has more than 1,024 bytes, or
-    exceeds 1 MiB together with its value rejects the file. Keys that had a lease or session are skipped with a
-    warning, unless you pass --lease-ttl.
+    exceeds 1 MiB together with its value rejects the file. So does a key with flags, unless you pass --drop-flags,
+    and a key with a lease, a session or an unknown expiry, unless you pass --lease-ttl or --skip-leased.
     """
     import shutil
     from tempfile import TemporaryFile
 
-    from statemachines.kv.cli.transfer import INVALID, WARNINGS, Import
+    from statemachines.kv.cli.transfer import FLAGS, INVALID, LEASED, WARNINGS, Import
 
+    if skip_leased and lease_ttl is not None:
+        raise click.UsageError("give --lease-ttl or --skip-leased, not both")
     if lease_ttl is not None and math.isfinite(lease_ttl):
         lease_ttl = milliseconds(lease_ttl)
         if lease_ttl > MAX_TTL:
@@ -155,11 +175,26 @@ def import_(
                 keys = Import(reader, stack.enter_context(TemporaryFile()), lease_ttl=lease_ttl)
             except BadFile as error:
                 raise raftlog.refuse(f"{name}: {error}; nothing was changed") from error
-        invalid = keys.describe(INVALID)
-        if invalid and not skip_invalid:
-            advice = "--skip-invalid imports the other keys; nothing was changed"
-            raise raftlog.refuse(f"{name}: the store cannot hold {'; '.join(invalid)}; {advice}")
-        _warn(warnings := [*(f"skipped {text}" for text in invalid), *keys.describe(WARNINGS)])
+        invalid, leased, flagged = map(keys.describe, (INVALID, LEASED, FLAGS))
+        losses = (
+            (invalid, skip_invalid, "--skip-invalid imports the other keys"),
+            (leased, skip_leased, "--lease-ttl imports them with a TTL, and --skip-leased skips them"),
+            (flagged, drop_flags, "--drop-flags imports their values"),
+        )
+        if problems := [
+            f"{'; '.join(found)}; {advice}"
+            for found, is_accepted, advice in losses
+            if found and not is_accepted
+        ]:
+            raise raftlog.refuse(
+                f"{name}: the store cannot hold {'; nor '.join(problems)}; nothing was changed"
+            )
+        warnings = [
+            *(f"skipped {text}" for text in (*invalid, *leased)),
+            *(f"kept only the values of {text}" for text in flagged),
+            *keys.describe(WARNINGS),
+        ]
+        _warn(warnings)
         if client is not None:
             try:
                 with progress_bar() as bar:
@@ -214,6 +249,10 @@ def _output(raftlog: Invocation, name: str) -> Iterator[BinaryIO]:
             ) from error
         finally:
             Path(temporary.name).unlink(missing_ok=True)
+
+
+def _may_expire(record: Record) -> bool:
+    return record.ttl is not None or record.leased or record.expiry_unknown
 
 
 def _warn(warnings: list[str]) -> None:

@@ -227,7 +227,7 @@ def after_first_page(monkeypatch, action):
 @cluster_test()
 async def test_a_load_fails_if_a_shard_dies_after_the_last_page(world, monkeypatch):
     monkeypatch.setattr(kv_watch, "PAGE_KEYS", 10)
-    groups, replay = await add_placed(world, "kv", KeyValue, shards=3, replicas=1), Follower._catch_up
+    groups, replay = await add_placed(world, "kv", KeyValue, shards=3, replicas=1), Follower._receive_until
 
     # No change arrives during the scan, so the load needs the dead shard.
     batch = Subscription.batch
@@ -241,7 +241,7 @@ async def test_a_load_fails_if_a_shard_dies_after_the_last_page(world, monkeypat
     async with client_of(world, "c") as client:
         await client.call_many(KeyValue.increment, [*zip(KEYS)])
         after_first_page(monkeypatch, lambda: client.call_many(KeyValue.increment, [*zip(KEYS)]))
-        monkeypatch.setattr(Follower, "_catch_up", crash_and_replay)
+        monkeypatch.setattr(Follower, "_receive_until", crash_and_replay)
         with pytest.raises(CallFailed):
             async with asyncio.timeout(60):
                 await load_prefix(client, "")

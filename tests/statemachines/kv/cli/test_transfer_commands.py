@@ -11,6 +11,7 @@ import pytest
 from bench.etcd import EtcdNodes
 from raftlog import BlockingClient, encode_call
 from statemachines.kv import KeyValue
+from statemachines.kv.cli.export_file import Record, own_lines
 from tests.statemachines.kv.cli.support import FAILED, kv
 from tests.statemachines.kv.cli.support import node as node
 
@@ -62,6 +63,32 @@ def test_keys_that_do_not_fit_are_named_and_change_nothing(node: str, tmp_path: 
     assert contents(node, "bad/") == {"bad/fine": b"1"}
 
 
+@pytest.mark.parametrize("mark", ["leased", "expiry_unknown"])
+def test_an_import_guesses_no_lifetime(node: str, tmp_path: Path, mark: str) -> None:
+    records = [Record(f"{mark}/a", b"1"), Record(f"{mark}/b", b"2", **{mark: True})]
+    (file := tmp_path / "keys.jsonl").write_bytes(b"".join(own_lines(records, "", "1.0.0")))
+    rejected = kv(node, "import", file, "--skip-invalid")
+    assert (rejected.code, contents(node, mark)) == (FAILED, {})
+    assert all(words in rejected.error for words in (f"'{mark}/b'", "--lease-ttl", "--skip-leased"))
+    assert (kv(node, "import", file, "--skip-leased").code, contents(node, mark)) == (0, {f"{mark}/a": b"1"})
+    assert kv(node, "import", file, "--lease-ttl", "1h").code == 0
+    assert 0 < json.loads(kv(node, "ttl", f"{mark}/b", "--json").out)["ttl_ms"] <= 3_600_000
+
+
+def test_consuls_format_loses_no_ttls_or_flags_unasked(node: str, tmp_path: Path) -> None:
+    with BlockingClient([node]) as client:
+        client.call(KeyValue.put, "consul/a", b"1")
+        client.call(KeyValue.put_with_ttl, "consul/b", b"2", "1h")
+    rejected = kv(node, "export", "consul/", "--format", "consul")
+    assert (rejected.code, rejected.out, "--drop-ttls" in rejected.error) == (FAILED, "", True)
+    assert len(json.loads(kv(node, "export", "consul/a", "--format", "consul").out)) == 1
+    assert len(json.loads(kv(node, "export", "consul/", "--format", "consul", "--drop-ttls").out)) == 2
+
+    (file := tmp_path / "consul.json").write_text('[{"key":"flags/x","flags":7,"value":"MQ=="}]')
+    assert (kv(node, "import", file).code, contents(node, "flags/")) == (FAILED, {})
+    assert (kv(node, "import", file, "--drop-flags").code, contents(node, "flags/")) == (0, {"flags/x": b"1"})
+
+
 @pytest.mark.medium
 def test_a_bare_list_is_read_as_the_caller_says(node: str, tmp_path: Path) -> None:
     (file := tmp_path / "list.json").write_text('[{"key":"bare/x","value":"ZERO"}]')
@@ -85,7 +112,7 @@ def test_the_data_of_a_real_etcd_compares_equal(node: str, tmp_path: Path) -> No
         etcdctl("put", "etcd/empty/", "")
         etcdctl("put", "etcd/leased", "up", "--lease", etcdctl("lease", "grant", "600").split()[1].decode())
         (file := tmp_path / "etcd.json").write_bytes(etcdctl("get", "", "--prefix", "-w", "json"))
-    assert "'etcd/leased'" in kv(node, "import", file).err
+    assert "'etcd/leased'" in kv(node, "import", file, "--skip-leased").err
     assert contents(node, "etcd/") == {**data, "etcd/empty/": b""}
     assert kv(node, "import", file, "--lease-ttl", "inf").code == 0
     assert contents(node, "etcd/") == {**data, "etcd/empty/": b"", "etcd/leased": b"up"}
