@@ -46,6 +46,20 @@ def check_reserved_names(machine: type[StateMachine], make: Callable[[], object]
             raise MachineRefused(f"{machine.__name__}.{name} {_TAKEN}")
 
 
+def internal_state(machine: type) -> dict[str, type]:
+    """Return the attributes that only a class's ready-made bases may assign, each with its base.
+
+    A base with private attributes has invariants that span its state, so its other attributes are internal too. The
+    state of a plain base, such as the `value` of `Counter`, is open to subclasses.
+    """
+    return {
+        name: base
+        for base in filter(_is_bundled, machine.__mro__)
+        if any(name.startswith("_") for name in _ready_made_state(base))
+        for name in sorted(_ready_made_state(base))
+    }
+
+
 def _class_collisions(machine: type[Machine]) -> Iterator[str]:
     for owner in machine.__mro__[:-1]:
         if _is_bundled(owner):
@@ -105,8 +119,9 @@ def _collision(machine: type[Machine], owner: type, name: str, *, is_in_body: bo
             return _TAKEN
         return f"{_TAKEN}, or annotate it as ClassVar if it is that setting" if is_state else None
     for base in machine.__mro__:
-        if base.__module__.startswith("statemachines.") and name in _ready_made_state(base):
-            if is_state or inspect.isfunction(_function_of(member)):
+        if _is_bundled(base) and name in _ready_made_state(base):
+            is_hidden = is_in_body and name in internal_state(machine)
+            if is_state or is_hidden or inspect.isfunction(_function_of(member)):
                 return f"has the name of an attribute in which {base.__name__} keeps its state: rename it"
     if name in vars(FormerMembers):  # raftlog calls these only if the class body defines them
         is_called = is_in_body and name in _methods(machine)

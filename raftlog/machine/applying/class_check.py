@@ -20,7 +20,7 @@ from raftlog.machine.code.fingerprint import always_imported
 from raftlog.machine.code.sources import BUNDLED
 from raftlog.machine.method import Method
 from raftlog.machine.protocols import KeepsFiles
-from raftlog.machine.reserved_names import check_reserved_names
+from raftlog.machine.reserved_names import check_reserved_names, internal_state
 from raftlog.machine.saving.attributes import attributes_of
 from raftlog.machine.saving.strategy import SNAPSHOT_METHODS, unsaved_attributes
 from raftlog.machine.serialization import MachineRefused
@@ -59,7 +59,13 @@ def check_class(make: Callable[[], StateMachine]) -> None:
         return
     check_reserved_names(make if isinstance(make, type) else type(make()), make)
     code = _ClassCode(make)
-    rules = (_unannotated_attributes, _unsaved_initial_values, _changed_class_objects, _changed_globals)
+    rules = (
+        _replaced_base_state,
+        _unannotated_attributes,
+        _unsaved_initial_values,
+        _changed_class_objects,
+        _changed_globals,
+    )
     first_by_text: dict[str, Violation] = {}
     for violation in sorted(violation for rule in rules for violation in rule(code)):
         first_by_text.setdefault(violation.text, violation)
@@ -198,6 +204,20 @@ class _ClassCode:
 
 
 # -- the rules
+
+
+def _replaced_base_state(code: _ClassCode) -> Iterator[Violation]:
+    """Find assignments to the internal state of a ready-made base. A class's own `restore` has to make them."""
+    owners = internal_state(code.machine)
+    for change in (*code.setup.changes, *code.calls.changes):
+        name = change.place.name
+        if change.sets_attribute and not change.is_augmented and name in owners:
+            base = owners[name].__name__
+            text = (
+                f"{code.name}.{name} is an attribute in which {base} keeps its state, so this assignment would "
+                f"corrupt that state: rename your attribute and annotate it, or call the methods of {base}"
+            )
+            yield Violation(change.file, change.line, text)
 
 
 def _unannotated_attributes(code: _ClassCode) -> Iterator[Violation]:

@@ -120,6 +120,8 @@ class Change(NamedTuple):
     line: int
     sets_attribute: bool
     """Whether the line has the form `self.name = ...`."""
+    is_augmented: bool = False
+    """Whether the line has the form `... += ...`, and so builds on a value that other code has set."""
 
 
 class DataFlow:
@@ -368,6 +370,8 @@ class _Function:
             case ast.AugAssign(target=target, value=value):
                 self._use(value)
                 self._assign(target, None)
+                if target in self._changed:
+                    self._flow.changes[-1] = self._flow.changes[-1]._replace(is_augmented=True)
             case ast.Delete(targets=targets):
                 for target in targets:
                     self._assign(target, None)

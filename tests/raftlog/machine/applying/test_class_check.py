@@ -171,8 +171,10 @@ from typing import Any, ClassVar
 import checked_store as store
 from checked_store import NOTES, remember
 from raftlog import Event, Machine, SqlMachine, Table, command, handler, query
+from statemachines.counter import Counter as Count
 from statemachines.kv import KeyValue
 from statemachines.lists import Lists
+from statemachines.lock import Locks
 from statemachines.queue import Queue
 from statemachines.sets import GrowSet
 from statemachines.sql import Sql
@@ -289,6 +291,38 @@ def test_an_unannotated_attribute_is_rejected(define, body, name):
     assert texts_of(define(body)) == {f"Notes.{name} is set but not annotated in the class body"}
 
 
+@pytest.mark.parametrize(
+    "base, name, owner",
+    [
+        ("KeyValue", "_items", "KeyValue"),
+        ("Queue", "_ready", "Queue"),
+        ("Lists", "_lists", "Lists"),
+        ("Locks", "resources", "Locks"),
+        ("Topics", "_groups", "Topics"),
+        ("Sql", "_folder", "SqlMachine"),
+    ],
+)
+@pytest.mark.parametrize("is_in_init", [True, False])
+def test_an_assignment_to_the_state_of_a_ready_made_base_is_rejected(define, base, name, owner, is_in_init):
+    line = f"self.{name} = {{}}"
+    init = f"def __init__(self):\n    super().__init__()\n    {line}"
+    machine = define("pass", init, base) if is_in_init else define(line, base=base)
+    assert (f"Notes.{name} is an attribute in which {owner} keeps its state", line) in rejections(machine)
+
+
+@pytest.mark.parametrize(
+    "base, body, members",
+    [
+        ("Count", "self.value = 0", ""),
+        ("KeyValue", "return len(self._items)", ""),
+        ("KeyValue", "self._version += 1", ""),
+        ("KeyValue", "pass", "def restore(self, chunks, version):\n    self._items = {}"),
+    ],
+)
+def test_a_subclass_may_build_on_the_state_of_its_base(define, base, body, members):
+    assert not rejections(define(body, members, base))
+
+
 BLOCKS = [
     "if key:\n    {}",
     "if key:\n    pass\nelse:\n    {}",
@@ -343,11 +377,14 @@ def test_a_base_that_saves_itself_allows_only_settings_without_an_annotation(def
 
 
 @pytest.mark.parametrize("base", BASES)
-def test_the_attributes_of_a_base_may_be_set(define, base):
+def test_the_attributes_of_a_base_are_saved_and_only_the_base_assigns_them(define, base):
     machine = define("pass", base=base)
     body = "\n".join(f"self.{name} = self.{name}" for name in (*vars(machine()), "_database"))
     del sys.modules["checked_notes"]
     expected = set() if "Sql" in base else {"Notes._database is set but not annotated in the class body"}
+    owner = "SqlMachine" if "Sql" in base else base
+    internal = {*vars(machine()), *["_database"] * ("Sql" in base)}
+    expected |= {f"Notes.{name} is an attribute in which {owner} keeps its state" for name in internal}
     assert texts_of(define(body, base=base)) == expected
 
 
