@@ -184,8 +184,8 @@ async def test_a_role_for_a_prefix_covers_only_its_keys(tmp_path):
             ("GET", "/kv/{}a"),
             ("GET", "/kv?prefix={}"),
             ("GET", "/kv-watch?prefix={}"),
-            ("GET", "/v1/events?prefix={}"),
-            ("GET", "/events?prefix={}"),
+            ("GET", "/machines/kv/v1/events?prefix={}"),
+            ("GET", "/machines/kv/events?prefix={}"),
             ("DELETE", "/kv?prefix={}"),
         ]:
             for prefix, status in (("app/", 200), ("app", 403)):
