@@ -87,9 +87,10 @@ Each of these parts of a script runs atomically, and is limited to 1 MB:
   and before any `pragma foreign_keys`. The referring rows are kept.
 - The rest of the script, if a row comes before the row that it references.
 
-CSV files for .import may use commas, semicolons, tabs or bars; a first line `sep=;` sets the separator. A title and
-a footer are skipped, and a row that may be either data or a total is rejected with its line. For a file that is not
-UTF-8 or UTF-16, name the encoding: `.import stock.csv stock cp1252`.
+CSV files for .import may use commas, semicolons, tabs or bars; a first line `sep=;` sets the separator. A title, a
+footer and rows of empty cells are skipped and reported. A row that may be either data or a total, or either the header
+or a title, is rejected with its line. For a file that is not UTF-8 or UTF-16, name the encoding:
+`.import stock.csv stock cp1252`.
 A new table gets integer, real or boolean columns where that preserves every value, and otherwise text columns:
 
 \b

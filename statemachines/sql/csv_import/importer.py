@@ -46,15 +46,24 @@ class Imported(msgspec.Struct):
 
     table: str
     rows: int
+    """The number of rows that the table has accepted."""
     above: int
     """The number of skipped lines above the header, such as a title."""
     last: int | None = None
     """The last line of the table if a footer follows it, or else None."""
     doubts: dict[str, str] = {}
     """The columns that were imported as text although they may be numeric, each with an ambiguous cell."""
+    ignored: int = 0
+    """The number of rows that a conflict clause or a trigger has kept out of the table."""
+    empty: int = 0
+    """The number of skipped rows whose cells are all empty."""
 
     def __str__(self) -> str:
-        parts = [f"{self.rows:,} row{'s'[self.rows == 1 :]} into {printable(self.table)}"]
+        parts = [f"{_rows(self.rows)} into {printable(self.table)}"]
+        if self.ignored:
+            parts.append(f"a conflict clause or a trigger ignored or redirected {_rows(self.ignored)}")
+        if self.empty:
+            parts.append(f"skipped {_rows(self.empty)} of empty cells")
         if self.above:
             parts.append(f"the header is in line {self.above + 1}, and the lines above it were skipped")
         if self.last:
@@ -66,6 +75,10 @@ class Imported(msgspec.Struct):
             why = f"since {cell!r} can be read in more than one way"
             parts.append(f"{printable(first)}{more} stayed text, {why}")
         return "; ".join(parts)
+
+
+def _rows(count: int) -> str:
+    return f"{count:,} row{'s'[count == 1 :]}"
 
 
 class _Plan(NamedTuple):
@@ -95,7 +108,7 @@ def import_csv(client: BlockingCalls, file: Path, table: str, encoding: str | No
                 _create_table(client, table, plan.columns)
             with _progress(console) as bar:
                 bar.add_task(printable(file.name), total=plan.rows)
-                _insert_rows(client, table, plan, content, bar)
+                inserted = _insert_rows(client, table, plan, content, bar)
     except CannotImport as error:
         raise CannotImport(f"{file}: {error}") from error
     columns = [] if existing else plan.columns
@@ -103,7 +116,15 @@ def import_csv(client: BlockingCalls, file: Path, table: str, encoding: str | No
         column.name: cell for column in columns if (cell := column.ambiguous_cell()) is not None
     }
     above = plan.sheet.header_line - 1 if plan.sheet.has_title else 0
-    return Imported(table, plan.rows, above, plan.sheet.last_line, ambiguous_cells)
+    return Imported(
+        table,
+        inserted,
+        above,
+        plan.sheet.last_line,
+        ambiguous_cells,
+        ignored=plan.rows - inserted,
+        empty=plan.sheet.empty_rows,
+    )
 
 
 @contextmanager
@@ -134,14 +155,14 @@ def _check_file(
 ) -> _Plan:
     """Validate the whole file and plan its import. After a quoting error, try one other quote style."""
     with bar.wrap_file(content, total=os.fstat(content.fileno()).st_size, description=task) as progress:
-        sheet = Sheet(content, encoding)
+        sheet = Sheet(content, encoding, existing)
         try:
             return _read_plan(sheet, existing, progress)
         except BadQuote as error:
             # Many programs that write tab-separated files never quote cells.
             quotes = QuoteStyle.PLAIN if sheet.separator == "\t" else QuoteStyle.ESCAPED
             try:
-                return _read_plan(Sheet(content, encoding, quotes), existing, progress)
+                return _read_plan(Sheet(content, encoding, existing, quotes), existing, progress)
             except CannotImport:
                 raise error from None
 
@@ -215,8 +236,8 @@ def _create_table(client: BlockingCalls, table: str, columns: Sequence[Column]) 
     client.call(Sql.execute, [Statement(f"create table {quoted(table)} ({listed})")])
 
 
-def _insert_rows(client: BlockingCalls, table: str, plan: _Plan, content: BinaryIO, bar: Progress) -> None:
-    """Insert all rows in batches. On an error, report how many rows are already in the table."""
+def _insert_rows(client: BlockingCalls, table: str, plan: _Plan, content: BinaryIO, bar: Progress) -> int:
+    """Insert all rows in batches, and return how many the table has accepted. An error reports that number too."""
     names = [quoted(column.name) for column in plan.columns if column.name]
     statement = f"insert into {quoted(table)} ({', '.join(names)}) values ({', '.join('?' * len(names))})"
     inserted, batch, state = 0, list[Row](), _file_state(content)
@@ -226,9 +247,8 @@ def _insert_rows(client: BlockingCalls, table: str, plan: _Plan, content: Binary
             if _file_state(content) != state:
                 where = f"its first {inserted:,} rows are in the table"
                 raise CannotImport(f"it was changed during the import; {where}")
-            client.call(Sql.execute_many, statement, values)
-            inserted += len(batch)
-            bar.update(bar.task_ids[0], completed=inserted)
+            inserted += client.call(Sql.execute_many, statement, values)
+            bar.advance(bar.task_ids[0], len(batch))
     except SqlError as error:
         lines = f"lines {batch[0].line} to {batch[-1].line}"
         progress = f"the {inserted:,} rows before them are in the table"
@@ -242,6 +262,7 @@ def _insert_rows(client: BlockingCalls, table: str, plan: _Plan, content: Binary
         bar.stop()  # the progress bar would overwrite the message
         click.echo(f"the first {inserted:,} rows are in the table{perhaps}{again}", err=True)
         raise
+    return inserted
 
 
 def _values(plan: _Plan, row: Row) -> list[Value]:

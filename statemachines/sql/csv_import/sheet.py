@@ -6,12 +6,12 @@ file is rejected with a line and a column.
 
 import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from itertools import chain, count, islice
+from collections.abc import Container, Iterator, Sequence
+from itertools import chain, count, islice, pairwise
 from typing import BinaryIO
 
 from raftlog import NotText, read_lines
-from statemachines.sql.csv_import.cells import FOOTER_WORDS, is_number
+from statemachines.sql.csv_import.cells import FOOTER_WORDS, MAX_NUMBER_LENGTH, is_number, kind_of
 from statemachines.sql.csv_import.notation import marked_text, needs_quotes
 from statemachines.sql.csv_import.rows import (
     MAX_ROW_SIZE,
@@ -53,8 +53,18 @@ _OTHER_FILE_TYPES = {
 class Sheet:
     """A CSV file whose separator and header are known."""
 
-    def __init__(self, file: BinaryIO, encoding: str | None, quotes: QuoteStyle = QuoteStyle.DOUBLED) -> None:
-        """Detect the file's separator and header. Raise `CannotImport` if the file contains no CSV table."""
+    def __init__(
+        self,
+        file: BinaryIO,
+        encoding: str | None,
+        known_names: Container[str],
+        quotes: QuoteStyle = QuoteStyle.DOUBLED,
+    ) -> None:
+        """Detect the file's separator and header. `known_names` are an existing table's columns, in lower case.
+
+        Raises:
+            CannotImport: the file contains no CSV table.
+        """
         # Reject other file formats with specific advice.
         file.seek(0)
         start = file.read(4)
@@ -82,7 +92,7 @@ class Sheet:
             sample, _ = self._sample(self.separator, quotes)
         self._has_spaces = bool(bare) and all(cell.startswith(" ") for cell in bare)
         """Whether spaces follow the separators, as people type them."""
-        self._header = find_header(sample, has_spaces=self._has_spaces)
+        self._header = find_header(sample, known_names, has_spaces=self._has_spaces)
         if len(self._header.cells) == 1:
             self.separator = _NO_SEPARATOR
         if quotes is QuoteStyle.PLAIN:
@@ -107,6 +117,8 @@ class Sheet:
         self.has_unnamed_first_column = not self._header.cells[0].strip()
         self.empty_line: int | None = None
         """The line number of the latest empty row that follows at least two consecutive data rows."""
+        self.empty_rows = 0
+        """The number of rows of empty cells that the latest call of `rows` has skipped."""
 
     def rows(self, file: BinaryIO | None = None) -> Iterator[Row]:
         """Yield the data rows, each with one cell per column. `file` may be a wrapper that shows progress.
@@ -116,6 +128,7 @@ class Sheet:
         """
         width = previous_length = len(self.names)
         is_below_blank, consecutive_rows, self._last_row_line = False, 0, self._header.line
+        self.empty_rows = 0
         records = enumerate(self._records(file or self._file))
         for number, row in records:
             length = min(len(row.cells), width)
@@ -123,12 +136,13 @@ class Sheet:
                 continue
             if self.last_line is not None and row.line > self.last_line:
                 return
-            if not _has_cells(row, width):
+            if not _has_cells(row, counts_quotes=width == 1 or self.has_own_notation):
                 self.empty_line = row.line if consecutive_rows > 1 else self.empty_line
                 consecutive_rows = 0
                 if length == 1 < width:  # a blank line, as opposed to a row of empty cells
                     is_below_blank = True
                     continue
+                self.empty_rows += 1
             # A short row below a blank line ends the table, provided that the remaining rows are a footer.
             elif is_below_blank and (length < width or (self._follows_gap and _is_outside_table(row, width))):
                 self._check_footer(chain([row], (below for _, below in records)))
@@ -273,11 +287,11 @@ class Sheet:
         return matching_rows, fits or separator == "\t", width  # tab-separated files often have no quoting
 
 
-def find_header(rows: Sequence[Row], *, has_spaces: bool) -> Row:
+def find_header(rows: Sequence[Row], known_names: Container[str], *, has_spaces: bool) -> Row:
     """Return the first row that is as wide as the table's typical rows.
 
     Raises:
-        BadCell: the row directly above that row looks like a header with too few cells.
+        BadCell: the rows above that row may be a header with too few names, and data, instead of a title.
     """
     extents = [max(at for at, cell in enumerate(row.cells, start=1) if cell.strip()) for row in rows]
     counts = Counter(extents)
@@ -290,7 +304,33 @@ def find_header(rows: Sequence[Row], *, has_spaces: bool) -> Row:
     if at and above.line == rows[at].line - 1 and is_short_header:
         why = f"the header has fewer cells than the rows, {extents[at - 1]} and {typical_width}: make them equal"
         raise BadCell(above.line, extents[at - 1] + 1, f"{why}, or write an empty line below a title")
+    if at and not (_is_set_apart(rows, at) or _has_names(rows[at], rows[at + 1 :], known_names)):
+        why = f"the header may be this line or line {rows[at].line}: name all {typical_width} columns here"
+        raise BadCell(rows[0].line, extents[0] + 1, f"{why}, or remove the title above line {rows[at].line}")
     return rows[at]
+
+
+def _is_set_apart(rows: Sequence[Row], at: int) -> bool:
+    """Return whether more empty lines lie above a row than between the rows from there on. Some files double-space."""
+    gaps = [below.line - row.line - max(len(row.lines), 1) for row, below in pairwise(rows[at - 1 :])]
+    return gaps[0] > min(gaps[1:], default=0)
+
+
+def _has_names(row: Row, below: Sequence[Row], known_names: Container[str]) -> bool:
+    """Return whether a row cannot be data: it names the table's columns, or has text above only numbers or dates."""
+    if all(name.lower() in known_names for name in filter(None, map(str.strip, row.cells))):
+        return True
+    for at, name in enumerate(row.cells):
+        types = {_type_of(each.cells[at]) for each in below if at < len(each.cells)} - {"missing"}
+        if _type_of(name) == "text" and types and types.isdisjoint(("text", "truth")):
+            return True
+    return False
+
+
+def _type_of(cell: str) -> str:
+    if not cell.strip():
+        return "missing"
+    return kind_of(str(cell)).type if len(cell) <= MAX_NUMBER_LENGTH else "text"
 
 
 def column_names(header: Row) -> list[str]:
@@ -329,12 +369,14 @@ def _is_outside_table(row: Row, width: int) -> bool:
     return len(row.cells) < width or (width > 2 and sum(map(bool, row.cells)) < 2)
 
 
-def _has_cells(row: Row, width: int) -> bool:
-    """Return whether a row has any content. In a single-column table, a quoted empty cell counts as content."""
+def _has_cells(row: Row, *, counts_quotes: bool) -> bool:
+    """Return whether a row has any content. With `counts_quotes`, a quoted empty cell is content."""
     first = row.cells[0]
     if first and not first.isspace():
         return True
-    return any(cell and not cell.isspace() for cell in row.cells) or (width == 1 and type(first) is Quoted)
+    return any(cell and not cell.isspace() for cell in row.cells) or (
+        counts_quotes and Quoted in map(type, row.cells)
+    )
 
 
 def _are_amounts(rows: Sequence[Row]) -> bool:

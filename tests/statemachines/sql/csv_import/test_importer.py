@@ -244,6 +244,16 @@ REFUSED = {
     "name\nDoe, John\nRoe, Jane\n": "line 1, column 2: the header has fewer cells than the rows",
     '"x","y"\n"r",2,3\n"s",4,5\n': "line 1, column 3: the header has fewer cells than the rows",
     "day;sum\n1.2.2024;5\n2.2.2024;6\n;\nLeft;11\n": "line 5, column 1: 'Left' is not like the cells above it",
+    "name,\nann,vip\nbob,std\ncy,std\n": "line 1, column 2: the header may be this line or line 2",
+    "name\nann,vip\nbob,std\n": "line 1, column 2: the header may be this line or line 2",
+    "name,,\nann,x,y\nbob,z,w\n": "line 1, column 2: the header may be this line or line 2",
+    "name,town,,\nann,a,x,y\nbob,b,z,w\n": "line 1, column 3: the header may be this line or line 2",
+    "name,\nann,\nbob,vip\ncy,std\ndi,std\n": "line 1, column 2: the header may be this line or line 3",
+    "name,\n\nann,vip\n\nbob,std\n\ncy,std\n": "line 1, column 2: the header may be this line or line 3",
+    '"full\nname",\nann,vip\nbob,std\n': "line 1, column 2: the header may be this line or line 3",
+    "name,\nann,n/a\nbob,5\ncy,6\n": "line 1, column 2: the header may be this line or line 2",
+    "name,\nann,2020\nbob,2021\n": "line 1, column 2: the header may be this line or line 2",
+    "name,\nann,maybe\nbob,yes\ncy,no\n": "line 1, column 2: the header may be this line or line 2",
     "day;sum\n1.2.2024;5\nTotal;5\n": "line 3, column 1: 'Total' is not like the cells above it",
     "item,count\ntea,3\ncocoa,5\nTotal,8\n": "line 4, column 1: the row looks like a total",
     "item,count\ntea,3\nTOTAL:,3\n": "line 3, column 1: the row looks like a total",
@@ -265,6 +275,54 @@ REFUSED = {
 def test_ambiguous_files_are_refused_with_line_and_column(content, load) -> None:
     with pytest.raises(CannotImport, match=f"file.csv: {REFUSED[content]}"):
         load(content)
+
+
+@pytest.mark.parametrize(
+    "title, table",
+    [("Staff\n\n", ""), ("Staff,\n,\n", ""), ("Staff,\n", "create table t (name, Town, age)")],
+)
+def test_a_title_above_text_is_skipped_if_a_gap_or_the_table_shows_the_header(title, table, load) -> None:
+    assert [row[:2] for row in load(f"{title}Name,town\nann,x\nbob,y\n", table=table)] == [
+        ["ann", "x"],
+        ["bob", "y"],
+    ]
+
+
+IGNORED = "a conflict clause or a trigger ignored or redirected"
+
+
+@pytest.mark.parametrize(
+    "schema, content, count, summary",
+    [
+        (
+            ["create table t (a unique on conflict ignore, b)"],
+            "a,b\n1,x\n1,y\n",
+            1,
+            f"1 row into t; {IGNORED} 1 row",
+        ),
+        (
+            ["create table t (a, b not null on conflict ignore)"],
+            "a,b\n" + "1,x\n2,\n" * 600,
+            600,
+            f"600 rows into t; {IGNORED} 600 rows",
+        ),
+        (
+            ["create table t (a, b)", "create trigger g before insert on t begin select raise(ignore); end"],
+            "a,b\n1,x\n2,y\n",
+            0,
+            f"0 rows into t; {IGNORED} 2 rows",
+        ),
+        ([], "a,b\n1,2\n,\n\n3,4\n , \n", 2, "2 rows into t; skipped 2 rows of empty cells"),
+        ([], "a\nx\n\ny\n", 2, "2 rows into t; skipped 1 row of empty cells"),
+        ([], '"a","b"\n"x","y"\n"",""\n', 1, "1 row into t; skipped 1 row of empty cells"),
+        ([], 'a,b\nx,y\n"",""\n," "\n', 3, "3 rows into t"),  # as `--csv` writes empty texts
+    ],
+)
+def test_the_summary_accounts_for_every_row(schema, content, count, summary, tmp_path: Path) -> None:
+    file, client = tmp_path / "file.csv", Client(*schema)
+    file.write_text(content)
+    assert str(import_csv(client, file, "t")) == summary
+    assert len(client.select()) == count
 
 
 def test_a_total_below_an_empty_line_is_skipped(load) -> None:
