@@ -44,6 +44,17 @@ new_year = datetime(2023, 12, 31, 23, 30, tzinfo=timezone.utc)
 for name, balance in ("ann", 100), ("ben", 20):
     Entry.objects.create(account=Account.objects.create(name=name, balance=balance, opened=new_year))
 """
+REPLACE = """
+import django.db.backends.sqlite3.base as plain
+from django.db import connection
+for each in connection, plain.DatabaseWrapper({**connection.settings_dict, "NAME": ":memory:"}):
+    cursor = each.cursor()
+    cursor.execute("create table parent (id integer primary key)")
+    cursor.execute("create table child (parent references parent on delete cascade)")
+    for statement in "insert into parent", "insert into child", "replace into parent":
+        cursor.execute(f"{statement} values (1)")
+    assert cursor.execute("select * from child").fetchall() == []
+"""
 DISTURBED = """
 from threading import Thread
 from django.db import connection
@@ -114,6 +125,7 @@ def test_the_examples_run_as_a_project(tmp_path: Path) -> None:
         manage("flush", "--noinput")
         manage("loaddata", "all.json")
         manage("shell", text=LOOK)
+        manage("shell", text=REPLACE)
 
 
 TWO_DATABASES = """
