@@ -89,6 +89,7 @@ class Context:
         "_bind",
         "_check_timer_key",
         "_durations",
+        "_is_timer_held",
         "_outlet",
         "_progress",
         "_random",
@@ -166,6 +167,8 @@ class Context:
         """The shard whose keys the command may store. None without shards, and below `CHECKS_SHARD_KEYS`."""
         self._check_timer_key: Callable[[bytes], None] | None = None
         """Raises TypeError if a timer's call belongs to another shard. Set whenever `_shard` is."""
+        self._is_timer_held: Callable[[str], bool] | None = None
+        """Returns whether a named timer is from a backup, and waits for an operator. None outside a replica."""
         self._secret = b""
         """The random bytes that a leader has logged last, from which the sandbox derives its random values."""
         self._requires_secret = False

@@ -1000,8 +1000,6 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             self._expire_after(context, put.key, put.ttl)
         elif put.lease is not None:
             self.__attach(put.key, put.lease)
-            if context.level >= _HELD_TIMERS_LEVEL:  # a restore may have held the lease's timer
-                self.__end_lease_at(context, put.lease, self.__leases[put.lease].deadline)
         elif put.session:
             self.__attach(put.key, -context.session)
 
@@ -1056,6 +1054,12 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             raise ConflictingExpiry(put.key)
         if put.lease is not None:
             self.__require_lease(put.lease)
+            # One timer ends all keys of a lease, but the backup's keys must wait and the new key must expire.
+            if context._is_timer_held and context._is_timer_held(f"{_LEASE_TIMER} {put.lease}"):
+                raise Unsupported(
+                    f"lease {put.lease} is from a backup and is not running, so {put.key!r} would not expire: "
+                    "use a new lease, renew this lease, or run `raftlog timers resume`"
+                )
         elif put.session and not context.has_own_session:
             raise NoSession(put.key)
 
@@ -1186,9 +1190,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         return self.__leases[id]
 
     def __extend_lease(self, context: Context, id: int) -> None:
-        self.__end_lease_at(context, id, context.monotonic + self.__leases[id].ttl * 1000)
-
-    def __end_lease_at(self, context: Context, id: int, deadline: int) -> None:
+        deadline = context.monotonic + self.__leases[id].ttl * 1000
         delay, name = timedelta(microseconds=deadline - context.monotonic), f"{_LEASE_TIMER} {id}"
         context.call_after(delay, KeyValue.kv_expire_lease, id, name=name, keep_on_error=True)
         self.__leases[id].deadline = deadline
@@ -1391,8 +1393,6 @@ _ONE_KEY_ROLLBACK_LEVEL = 10
 """The first level with `roll_back_key`."""
 _KEPT_EXPIRY_LEVEL = 10
 """The first feature level at which a value keeps its expiry if a subclass's `_write` raises."""
-_HELD_TIMERS_LEVEL = 12
-"""The first feature level at which a restore holds only the timers of its backup."""
 _CONDITIONAL_EXPIRY_LEVEL = 12
 """The first feature level at which a conditional write keeps the key's TTL, lease or session."""
 _DEFAULT_QUOTA = Quota(DEFAULT_QUOTA, is_default=True)

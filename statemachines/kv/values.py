@@ -90,7 +90,7 @@ class TooLarge(MachineError):
 
 
 class Unsupported(MachineError):
-    """The cluster or its subclass of `KeyValue` cannot run this command; nothing was changed."""
+    """The cluster or its subclass of `KeyValue` cannot run this command, for `reason`; nothing was changed."""
 
     reason: str
 

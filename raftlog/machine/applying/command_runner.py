@@ -61,7 +61,7 @@ from raftlog.machine.state_machine import (
     Context,
     StateMachine,
 )
-from raftlog.machine.timer_requests import KeptTimerChange, TimerChange
+from raftlog.machine.timer_requests import KeptTimerChange, TimerChange, stored_name
 from raftlog.machine.typed_machine import NO_MATCHING_METHOD
 from raftlog.machine.undo import Undo
 from raftlog.machine.value_encoders import max_result_level
@@ -195,6 +195,7 @@ class CommandRunner:
         # A migration may follow within the same entry.
         new.index, new.log_time, new.left_out = old.index, old.log_time, old.left_out
         new._requires_secret = old._requires_secret
+        new._is_timer_held = self._is_timer_held
         self.tables.shard_identity.attach(machine, self.context)
         self.context._secret = self.tables.secrets.secret
         self.set_level(level)
@@ -375,18 +376,22 @@ class CommandRunner:
 
     def _apply_timer_changes(self) -> None:
         """Apply the pending timer changes to the timer table, except those that a declared error drops."""
-        context, results = self.context, self.results
+        context = self.context
         for change in context.timer_changes:
-            if (
-                change.ordinal >= len(results)
-                or results[change.ordinal].kind in TAKES_EFFECT
-                or type(change) is KeptTimerChange
-            ):
+            if self._takes_effect(change):
                 self.tables.timers.change(change, context.index)
                 self.timer_changes.append(change)
                 if context.undo is not None and change.name is None:
                     context.undo.add_timer(self.tables.timers.last_number)
         context.timer_changes.clear()
+
+    def _takes_effect(self, change: TimerChange) -> bool:
+        results = self.results
+        return (
+            change.ordinal >= len(results)
+            or results[change.ordinal].kind in TAKES_EFFECT
+            or type(change) is KeptTimerChange
+        )
 
     def _run_on_timers(self, command: Command, ordinal: int) -> Result:
         """Run a command of the timer table. If it fires a timer, run the timer's call and return that call's result."""
@@ -465,6 +470,16 @@ class CommandRunner:
         if self.context.level >= HOLDS_RESTORED_TIMERS:
             shared = getattr(unwrapped_class(type(self.machine)), "_raftlog_shared_timers", ())
             self.tables.timers.hold(self.context.index, shared)
+
+    def _is_timer_held(self, name: str) -> bool:
+        """Return whether a timer waits for an operator at the running command's place in the log."""
+        if not self.tables.timers.is_held(name):
+            return False
+        # Changes reach the table at the end of a time slice, and each replica slices an entry differently.
+        stored = stored_name(name)
+        return not any(
+            each.name == stored and self._takes_effect(each) for each in self.context.timer_changes
+        )
 
     def repair_timers(self) -> None:
         """Let a state machine that `RepairsTimers` do so, after the commands of an entry. Raises ApplyStopped."""

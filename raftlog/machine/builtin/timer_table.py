@@ -133,6 +133,13 @@ class Timers(Machine):
         timer = self._by_key.get(stored_name(name))
         return None if timer is None else timer.due
 
+    def is_held(self, name: str) -> bool:
+        """Return whether the timer with this name waits for `resume`."""
+        if not self._held:
+            return False
+        timer = self._by_key.get(stored_name(name))
+        return timer is not None and timer in self._held
+
     @property
     def held_count(self) -> int:
         """The number of timers that `hold` has set aside."""

@@ -17,7 +17,7 @@ from raftlog.machine.builtin.timer_table import Timers
 from raftlog.machine.state_machine import TIMERS
 from raftlog.node.snapshots.retention import Retention
 from raftlog.testing.network import NetworkConditions
-from statemachines.kv import HistoryLimits, KeyValue, Put
+from statemachines.kv import HistoryLimits, KeyValue, Put, Unsupported
 from statemachines.lock import Locks
 from statemachines.queue import Queue
 from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
@@ -174,6 +174,7 @@ async def test_new_keys_leases_and_versions_expire(old: SimulatedCluster, tmp_pa
     new = await restored_a_week_later(old, tmp_path / "backup")
     async with client_of(new, "c") as client:
         own = await client.call(KeyValue.grant_lease, ttl)
+        await client.call(KeyValue.renew_lease, shared)
         await client.call(KeyValue.txn, [], [Put("own", b"", lease=own), Put("shared", b"", lease=shared)])
         for key in ("new", "rewritten"):
             await client.call(KeyValue.put_with_ttl, key, b"", ttl)
@@ -184,6 +185,37 @@ async def test_new_keys_leases_and_versions_expire(old: SimulatedCluster, tmp_pa
         await asyncio.sleep(1)
         assert not (await client.call(KeyValue.scan)).items
     await new.stop()
+
+
+@pytest.mark.medium
+@cluster_test(machine=KeyValue)
+async def test_a_waiting_lease_rejects_keys_until_it_runs(old: SimulatedCluster, tmp_path: Path) -> None:
+    async def keys() -> list[str]:
+        await asyncio.sleep(60)
+        return [item.key for item in (await client.call(KeyValue.scan)).items]
+
+    async with client_of(old, "c") as client:
+        lease = await client.call(KeyValue.grant_lease, "20s")
+        await client.call(KeyValue.put_many, [Put("old", b"", lease=lease)])
+    new = await restored_a_week_later(old, tmp_path / "backup")
+    async with client_of(new, "c") as client:
+        for key in ("new", "old"):
+            puts = [Put("plain", b""), Put(key, b"", lease=lease)]
+            for method, arguments in (KeyValue.put_many, [puts]), (KeyValue.txn, [[], puts]):
+                with pytest.raises(Unsupported, match=r"new lease, renew this lease, or .* timers resume"):
+                    await client.call(method, *arguments)
+        await client.call(KeyValue.increment, "count")
+        await client.call(KeyValue.compare_and_set, "old", b"", b"changed")
+        assert await keys() == ["count", "old"]
+        await client.call(KeyValue.renew_lease, lease)
+    again = await restored_a_week_later(new, tmp_path / "second")
+    async with client_of(again, "c") as client:
+        with pytest.raises(Unsupported):
+            await client.call(KeyValue.put_many, [Put("new", b"", lease=lease)])
+        await resume(again)
+        await client.call(KeyValue.put_many, [Put("new", b"", lease=lease)])
+        assert await keys() == ["count"]
+    await again.stop()
 
 
 @pytest.mark.medium

@@ -11,6 +11,7 @@ from raftlog.machine.applying.faults import SlowCommand
 from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.method import command
 from raftlog.machine.result import Kind, Result
+from statemachines.kv import KeyValue, Put
 from tests.raftlog.machine.applying.support import ADD, Till
 from tests.raftlog.machine.timer_machines import Alarms
 from tests.support.logs import Log, Replica, numbered, open_session, sessionless
@@ -130,3 +131,18 @@ def test_a_new_history_changes_the_timer_table_only_from_its_level_on(level: int
     holds = level >= HOLDS_RESTORED_TIMERS
     assert timers.held_count == holds
     assert (list(timers.write(timers.capture())) != before) == holds
+
+
+def test_a_command_sees_that_an_earlier_command_of_its_entry_has_replaced_a_held_timer() -> None:
+    """Otherwise the result would depend on where a replica ends its time slice."""
+    replica = Replica(KeyValue, level=HOLDS_RESTORED_TIMERS)
+    renewed, waiting = (
+        decode_result(KeyValue.grant_lease, replica.call(KeyValue.grant_lease, "10s")) for _ in range(2)
+    )
+    replica.applier.apply(replica.log.no_op(NEW_HISTORY))
+    first, second = (
+        encode_call(KeyValue.put_many, [Put("k", b"", lease=each)]) for each in (renewed, waiting)
+    )
+    calls = first, encode_call(KeyValue.renew_lease, renewed), first, second
+    results = replica.applier.apply(replica.log.entry(*map(sessionless, calls)))
+    assert [result.kind is Kind.OK for result in results] == [False, True, True, False]
