@@ -37,13 +37,6 @@ _OMITTED: Final = (
 class ChangedValue(ValueError):
     """A validator outside pydantic's classes has changed its value, or cannot run on a value of the annotated type."""
 
-    def __init__(self) -> None:
-        super().__init__(
-            "a validator converts this value, which it may do only in a class that pydantic builds: move the "
-            "conversion into the method, or make the value a field of a pydantic.BaseModel or of a "
-            "@pydantic.dataclasses.dataclass (`raftlog docs types`)"
-        )
-
 
 class _Scope(NamedTuple):
     """The surroundings of a nested schema."""
@@ -200,7 +193,11 @@ def _as_check(schema: Any, inner: Any) -> Any:
 
 
 def _reject(value: object) -> NoReturn:
-    raise ChangedValue
+    raise ChangedValue(
+        "a validator converts this value, which it may do only in a class that pydantic builds: move the conversion "
+        "into the method, or make the value a field of a pydantic.BaseModel or of a @pydantic.dataclasses.dataclass "
+        "(`raftlog docs types`)"
+    )
 
 
 def _content(value: Any) -> object:

@@ -86,7 +86,7 @@ def test_resets_and_restarts_of_proxies_cause_no_election(tmp_path, seconds, tim
             flags = (
                 f"--listen=127.0.0.1:{proxy.target}",
                 f"--advertise={proxy.address}",
-                f"--election-timeout={timeout}ms",
+                f"--election-timeout={timeout}",
             )
             nodes.append(stack.enter_context(running_node(tmp_path / f"n{proxy.port}", *flags)))
         for node in nodes:

@@ -50,7 +50,7 @@ class Unwritable(Machine):
     def write(self, view: bool) -> Iterator[bytes]:
         yield b"-"
 
-    def restore(self, chunks: Iterable[bytes]) -> None:
+    def restore(self, chunks: Iterable[bytes], version: int) -> None:
         list(chunks)
 
 
