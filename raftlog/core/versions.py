@@ -171,6 +171,8 @@ HOLDS_RESTORED_TIMERS = 12
 """The first level at which only the timers of a restored backup wait for the operator, and later timers run."""
 KEEPS_DATES = 12
 """The first level at which time without a leader does not delay a timer for a date, by default."""
+TIMERS_WAIT_FOR_SPACE = 12
+"""The first level at which a timer that would grow the tables beyond their limit waits for space."""
 GUARDS_SQL_ROWS = 12
 """The first level at which `or replace` and drops run no foreign key actions that a program has not asked for."""
 

@@ -333,13 +333,15 @@ class Context:
           `version` is that of the command that set the timer.
         - The timer is removed even if its command raises. Every node logs an undeclared exception or a missing
           command with the timer's name. `raftlog skip` removes a timer whose command no node can apply.
+        - A timer that would grow the tables on nearly full disks changes nothing, and stays pending until there is
+          space. Later timers run meanwhile.
         - `session_ended` may set timers, but `migrate` cannot.
         - Delays are only as accurate as the leader's monotonic clock, and take up to a ninth longer while log time is
           ahead of the clocks. While timers are pending, an idle leader writes an entry every 1 to 60 seconds, so that
           a leader change loses no more than that time.
         - Pending timers are kept in memory. A timer runs under the code that is in force when it fires.
-        - An undeclared exception of a timer, including `TableLimitExceeded`, shows in `raftlog status` for an hour or
-          until the node restarts, and fails a simulation.
+        - An undeclared exception of a timer, including any other `TableLimitExceeded`, shows in `raftlog status` for
+          an hour or until the node restarts, and fails a simulation.
 
         Raises:
             TypeError: `method` is not a command, the arguments do not match it, the delay has no unit, or the call's

@@ -143,7 +143,9 @@ class TableSpace:
         limit, cause = self._limit_in_force, self._shortage
         if not cause and limit and self.size > limit * 9 // 10:
             cause = "the leader has found too little space on the disks"
-        if self._replica.snapshot_schedule.second_copies.lack_space:
+        if waiting := self._replica.applier.timers.waiting_count if limit else 0:
+            cause = f"{cause or 'the disks are nearly full'}; timers that wait for space: {waiting:,}"
+        if self._replica.snapshot_schedule.second_copies.lack_space and not waiting:
             cause = "its disk has no space for a second copy of its tables"
         if cause:
             rejects = (

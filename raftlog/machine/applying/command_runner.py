@@ -18,6 +18,7 @@ from raftlog.core.versions import (
     KNOWS_CALLERS,
     REMEMBERS_ROLLBACKS,
     SPLITS_SHARDS,
+    TIMERS_WAIT_FOR_SPACE,
 )
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.default_dicts import DefaultDicts
@@ -26,6 +27,7 @@ from raftlog.machine.applying.faults import (
     NewerCommandVersion,
     SlowCommand,
     error_in,
+    lacks_space,
     may_be_local,
     stops_applying,
 )
@@ -402,7 +404,9 @@ class CommandRunner:
         if ordinal in self.skips:  # the timer is removed all the same, or it would be proposed again
             return SKIPPED
         self.context.version = timer.version
-        limit, self.context.table_limit = self.context.table_limit, 0  # nobody would repeat a rejected timer
+        limit = self.context.table_limit
+        if self.context.level < TIMERS_WAIT_FOR_SPACE:
+            self.context.table_limit = 0
         try:
             result = self._call(self.machine.apply, timer.call, self.context)
         except BaseException as error:
@@ -416,6 +420,8 @@ class CommandRunner:
             self.context.table_limit = limit
         if result.kind is Kind.BAD_COMMAND:
             self._report_timer(timer, TypeError(self.machine.check(timer.call) or "it is no command"))
+        elif limit and self.context.level >= TIMERS_WAIT_FOR_SPACE and lacks_space(result):
+            self.tables.timers.wait_for_space(timer)
         elif result.kind is not Kind.OK:
             self._report_timer(timer, error_in(result))
         return result

@@ -139,6 +139,13 @@ def error_in(result: Result) -> Exception:
     return DeclaredError("an error")
 
 
+def lacks_space(result: Result) -> bool:
+    """Return whether a command has changed nothing because it would have grown the tables beyond their limit."""
+    if result.kind is not Kind.ERROR:
+        return False
+    return isinstance(error := error_in(result), TableLimitExceeded) and error.part == "disk"
+
+
 @dataclass(frozen=True, slots=True)
 class FaultReport:
     """An undeclared exception of a call, or any failure of a timer. The report is logged, and never replicated."""

@@ -19,8 +19,9 @@ class TableLimitExceeded(MachineError):
 
     The other parts are "key" (4 KiB), "row" (16 MiB) and "changes" (64 MiB in all tables). A changed or removed row
     counts its key, its new value and 200 bytes, also in `clear()`, so a command can change about 300,000 rows at most.
-    Migrations have no limit for their changes, and a full disk rejects neither them nor timers. The files of removed
-    rows go with the last snapshot that holds them, so run `raftlog snapshot` twice if other programs need that space.
+    Migrations have no limit for their changes, and a full disk does not reject them. A timer waits for space. The files
+    of removed rows go with the last snapshot that holds them, so run `raftlog snapshot` twice if other programs need
+    that space.
 
     The commands of a class with tables need not declare this error. `size` and `limit` are in bytes.
     """

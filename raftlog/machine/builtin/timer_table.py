@@ -5,6 +5,7 @@ the timers.
 """
 
 import heapq
+from bisect import bisect_right
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from itertools import chain, islice, takewhile
 from typing import Annotated, Any, Final, TypeAlias
@@ -55,9 +56,9 @@ class Timers(Machine):
 
     Each timer runs as a command of its own: `fire` names the timer and removes it in the same step. So a timer runs
     once, however often and by whichever leader `fire` is proposed, and only if it is due at that position in the
-    log.
+    log. A timer whose call found no space for its rows has changed nothing, and returns to the table to wait.
 
-    Invariants: each timer is in `_by_key` and in one of the two queues; `since` and `_numbers` are 0 while
+    Invariants: each timer is in `_by_key` and in one of the three queues; `since` and `_numbers` are 0 while
     the table is empty.
     """
 
@@ -69,8 +70,11 @@ class Timers(Machine):
         self._running = _TimerQueue()
         self._held = _TimerQueue()
         """The timers of a backup, which wait for `resume`."""
+        self._waiting = _TimerQueue()
+        """The due timers that would have grown the tables beyond their limit."""
         self._numbers = 0
         self._fired: Timer | None = None
+        self._counters_before_fire = 0, 0
         self.since: Index = 0
         """The index since which the table has never been empty, or that of a later `hold` or `resume`."""
         self.left_out: Micros = 0
@@ -83,6 +87,7 @@ class Timers(Machine):
             key = context.undo.timer_number(key)
         timer = self._by_key.get(key)
         if timer is not None and self.log_time_of(timer) <= context.log_time:
+            self._counters_before_fire = self.since, self._numbers
             self._remove(key)
             self._fired = timer
 
@@ -94,7 +99,7 @@ class Timers(Machine):
     def resume(self, context: Context) -> int:
         """Let the timers of a backup run. Returns how many timers are pending."""
         if self._held:
-            self._running, self._held = _TimerQueue(self._by_key.values()), _TimerQueue()
+            self._running, self._held = _TimerQueue([*self._running, *self._held]), _TimerQueue()
         if self._by_key:
             self.since = context.index
         return len(self._by_key)
@@ -145,6 +150,31 @@ class Timers(Machine):
         """The number of timers that `hold` has set aside."""
         return len(self._held)
 
+    @property
+    def waiting_count(self) -> int:
+        """The number of timers that wait for space."""
+        return len(self._waiting)
+
+    def is_waiting(self, timer: Timer) -> bool:
+        """Return whether this very timer, and not a successor with its name, waits for space."""
+        return self._by_key.get(timer.key) == timer and timer in self._waiting
+
+    def waiting_after(self, last: Timer | None, max_count: int) -> list[Timer]:
+        """Return the earliest timers that wait for space and come after `last`, up to the given count."""
+
+        def following(timers: SortedList[Timer]) -> Iterator[Timer]:
+            if last is None:
+                return iter(timers)
+            return timers.islice(bisect_right(timers, self._rank(last), key=self._rank))
+
+        return list(islice(heapq.merge(*map(following, self._waiting.lists), key=self._rank), max_count))
+
+    def wait_for_space(self, timer: Timer) -> None:
+        """Take back the timer that has just fired, because its call has changed nothing for lack of space."""
+        self.since, self._numbers = self._counters_before_fire
+        self._by_key[timer.key] = timer
+        self._waiting.add(timer)
+
     def is_unsorted_backup(self, restored_at: Index) -> bool:
         """Return whether the table may have timers of a backup that `hold` has not set aside, so that none may run.
 
@@ -154,7 +184,7 @@ class Timers(Machine):
 
     def hold(self, index: Index, exempt: Container[TimerKey]) -> None:
         """Set the pending timers aside until `resume`, because they may have run in the cluster of their backup."""
-        timers = [*self._running, *self._held]
+        timers, self._waiting = list(self._by_key.values()), _TimerQueue()
         self._running = _TimerQueue(timer for timer in timers if timer.key in exempt)
         self._held = _TimerQueue(timer for timer in timers if timer.key not in exempt)
         self.since = index if timers else 0
@@ -165,16 +195,19 @@ class Timers(Machine):
 
     def in_order(self) -> Iterator[Timer]:
         """Iterate over all timers in order of due time."""
-        return self._merge(*self._running.lists, *self._held.lists)
+        return self._merge(*self._running.lists, *self._held.lists, *self._waiting.lists)
 
     def running_in_order(self) -> Iterator[Timer]:
-        """Iterate over the timers that are not held, in order of due time."""
+        """Iterate over the timers that are neither held nor waiting for space, in order of due time."""
         return self._merge(*self._running.lists)
 
     def _merge(self, *lists: SortedList[Timer]) -> Iterator[Timer]:
         if len(filled := list(filter(None, lists))) == 1:
             return iter(filled[0])
-        return heapq.merge(*filled, key=lambda timer: (self.log_time_of(timer), timer.number))
+        return heapq.merge(*filled, key=self._rank)
+
+    def _rank(self, timer: Timer) -> tuple[Micros, int]:
+        return self.log_time_of(timer), timer.number
 
     def due_by(self, log_time: Micros, max_count: int) -> list[Timer]:
         """Return the earliest timers that may run at `log_time`, up to the given count."""
@@ -202,7 +235,8 @@ class Timers(Machine):
         """Remove the timers that belong to other children of a split."""
         self._running = _TimerQueue(timer for timer in self._running if owns_call(timer.call))
         self._held = _TimerQueue(timer for timer in self._held if owns_call(timer.call))
-        self._by_key = {timer.key: timer for timer in (*self._running, *self._held)}
+        self._waiting = _TimerQueue(timer for timer in self._waiting if owns_call(timer.call))
+        self._by_key = {timer.key: timer for timer in (*self._running, *self._held, *self._waiting)}
         if not self._by_key:
             self.since = self._numbers = 0
 
@@ -213,18 +247,23 @@ class Timers(Machine):
 
     def _remove(self, key: TimerKey) -> None:
         timer = self._by_key.pop(key)
-        (self._held if timer in self._held else self._running).remove(timer)
+        for queue in self._held, self._waiting:
+            if timer in queue:
+                queue.remove(timer)
+                break
+        else:
+            self._running.remove(timer)
         if not self._by_key:
             self.since = self._numbers = 0
 
     def capture(self) -> object:
         """Return a view of all timers. Only references are copied, at about 20 ms per million timers."""
-        return self.since, self._numbers, list(self._running), list(self._held)
+        return self.since, self._numbers, list(self._running), list(self._held), list(self._waiting)
 
     def write(self, view: Any) -> Iterator[bytes]:
         """Serialize the captured timers in chunks of about 256 KiB. An empty table yields no chunk."""
-        since, numbers, running, held = view
-        for chunk_type, timers in ((_Chunk, running), (_HeldChunk, held)):
+        since, numbers, running, held, waiting = view
+        for chunk_type, timers in ((_Chunk, running), (_HeldChunk, held), (_WaitingChunk, waiting)):
             start = size = 0
             for end, timer in enumerate(timers, 1):
                 size += len(timer.call) + 64
@@ -236,7 +275,7 @@ class Timers(Machine):
         for chunk in map(_decode_chunk, chunks):
             self.since, self._numbers = chunk.since, chunk.numbers
             self._by_key.update((timer.key, timer) for timer in chunk.timers)
-            queue = self._held if isinstance(chunk, _HeldChunk) else self._running
+            queue = {_Chunk: self._running, _HeldChunk: self._held, _WaitingChunk: self._waiting}[type(chunk)]
             for timer in chunk.timers:
                 queue.add(timer)
 
@@ -280,8 +319,14 @@ class _HeldChunk(_Chunk, frozen=True, tag="held timers"):
     """Held timers in a snapshot. Only a state at `HOLDS_RESTORED_TIMERS` or above has any."""
 
 
-_decode_chunk = msgspec.msgpack.Decoder(_Chunk | _HeldChunk).decode
-_CHUNK_PREFIXES: Final = tuple(b"\x94" + msgspec.msgpack.encode(tag) for tag in ("timers", "held timers"))
+class _WaitingChunk(_Chunk, frozen=True, tag="waiting timers"):
+    """Timers in a snapshot that wait for space. Only a state at `TIMERS_WAIT_FOR_SPACE` or above has any."""
+
+
+_decode_chunk = msgspec.msgpack.Decoder(_Chunk | _HeldChunk | _WaitingChunk).decode
+_CHUNK_PREFIXES: Final = tuple(
+    b"\x94" + msgspec.msgpack.encode(tag) for tag in ("timers", "held timers", "waiting timers")
+)
 """The prefixes of timer chunks: an array of four that starts with the tag. A session's chunk starts with a number."""
 
 TICK: Final = Command(0, 0, 0, TIMERS, Timers.version, Timers.tick.call.encode())

@@ -3,6 +3,7 @@
 Both go through the log, so that every replica changes its state at the same index.
 """
 
+import math
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
@@ -11,7 +12,7 @@ from raftlog.core.ids import Micros
 from raftlog.core.raft import Raft
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.builtin.sessions import Sessions
-from raftlog.machine.builtin.timer_table import TICK, command_to_fire
+from raftlog.machine.builtin.timer_table import TICK, Timer, Timers, command_to_fire
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.state_machine import SESSIONS
@@ -26,6 +27,9 @@ MAX_TICK: Final[Micros] = 60_000_000
 """The bounds on how long the log stays idle while timers are pending: a tenth of the time to the next timer."""
 RETRY_DELAY: Final[Micros] = 100_000
 """The delay after a rejected proposal, for example because of a full disk."""
+MIN_SPACE_PAUSE: Final[Micros] = 1_000_000
+MAX_SPACE_PAUSE: Final[Micros] = 60_000_000
+"""The bounds on the pause after a timer has found no space again."""
 _MIN_WAIT: Final[Micros] = 1_000
 _NEVER: Final[Micros] = 1 << 63
 
@@ -46,6 +50,7 @@ class TimerSchedule:
         self._proposals = proposals
         self._proposed = False
         self._retry_at: Micros = 0
+        self._space_retries = SpaceRetries()
         self._first_due: Micros | None = None
         """The log time at which the earliest timer is due, as last seen while this node led."""
         self.deadline: Micros | None = None
@@ -81,18 +86,28 @@ class TimerSchedule:
             return False
         log_time, timers = self._raft.role.log_time_at(now), self._applier.timers
         assert log_time is not None, "a leader has a log time"
-        if (first := next(timers.running_in_order(), None)) is None:
-            self._first_due = None
+        first = next(timers.running_in_order(), None)
+        self._first_due = None if first is None else timers.log_time_of(first)
+        wait = _NEVER if self._first_due is None else min(self._first_due, self._next_tick()) - log_time
+        if timers.waiting_count:
+            wait = min(wait, self._space_retries.next_time(timers, self._room, now) - now)
+        elif first is None:
             return False
-        self._first_due = timers.log_time_of(first)
-        wait = max(min(self._first_due, self._next_tick()) - log_time, self._retry_at - now)
+        wait = max(wait, self._retry_at - now)
         if wait > 0:
             self.deadline = now + max(wait, _MIN_WAIT)  # if log time runs slower, the wait repeats
             self._context.schedule_full_run_at(self.deadline, now)
             return False
-        due = timers.due_by(log_time, MAX_TIMERS_PER_ENTRY)
+        due = self._space_retries.next_batch(timers, now)
+        due += timers.due_by(log_time, MAX_TIMERS_PER_ENTRY - len(due))
         self._propose([command_to_fire(timer) for timer in due] or [TICK])
         return True
+
+    @property
+    def _room(self) -> float:
+        """The bytes by which the tables may grow."""
+        limit = self._applier.gate.table_limit
+        return limit - self._state.apply_queue.table_watch.size if limit else math.inf
 
     @property
     def _state_is_current(self) -> bool:
@@ -118,6 +133,49 @@ class TimerSchedule:
         if any(result.kind in (Kind.FAILED, Kind.UNKNOWN) for result in results):
             self._retry_at = self._context.clock.monotonic() + RETRY_DELAY
         self._context.schedule_run()
+
+
+class SpaceRetries:
+    """Chooses when the leader fires the timers that wait for space again, so that a full disk costs little work.
+
+    The timers are tried in rounds, in order of due time, so a large timer does not block a small one. A batch that
+    has run is followed at once by one of twice its size. After any other batch, a single timer is tried after a
+    pause, which doubles with each round. More room than the round began with starts a new round, with a short pause.
+    """
+
+    def __init__(self) -> None:
+        self._batch: Sequence[Timer] = ()
+        """The timers that were proposed last, until `next_time` has seen their outcome."""
+        self._last: Timer | None = None
+        """The timer after which the round goes on."""
+        self._batch_size = 1
+        self._room = self._room_of_round = -math.inf
+        self._pause = MIN_SPACE_PAUSE
+        self._failed_at: Micros | None = None
+
+    def next_time(self, timers: Timers, room: float, now: Micros) -> Micros:
+        """Return when the next batch is due, given the bytes by which the tables may grow. No batch may be pending."""
+        self._room = room
+        if batch := self._batch:
+            self._batch = ()
+            if any(map(timers.is_waiting, batch)):
+                self._batch_size, self._failed_at = 1, now
+            else:
+                self._batch_size = min(2 * len(batch), MAX_TIMERS_PER_ENTRY // 2)
+                self._failed_at, self._pause = None, MIN_SPACE_PAUSE
+        if room > self._room_of_round:
+            self._last, self._room_of_round, self._pause = None, room, MIN_SPACE_PAUSE
+        return now if self._failed_at is None else self._failed_at + self._pause
+
+    def next_batch(self, timers: Timers, now: Micros) -> list[Timer]:
+        """Return the waiting timers to fire now, if any."""
+        if not timers.waiting_count or (self._failed_at is not None and now < self._failed_at + self._pause):
+            return []
+        if not (batch := timers.waiting_after(self._last, self._batch_size)):
+            batch = timers.waiting_after(None, self._batch_size)
+            self._room_of_round, self._pause = self._room, min(2 * self._pause, MAX_SPACE_PAUSE)
+        self._batch, self._last = tuple(batch), batch[-1]
+        return batch
 
 
 CHECK_INTERVAL: Micros = 1_000_000

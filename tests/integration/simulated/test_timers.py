@@ -8,6 +8,7 @@ import pytest
 
 from raftlog import Context, Kind, Machine, Table, command, encode_call
 from raftlog.core.ids import META_GROUP
+from raftlog.node import table_space
 from raftlog.node.calls.scheduled_commands import MAX_TIMERS_PER_ENTRY
 from raftlog.node.conditions import Notice
 from raftlog.node.snapshots.retention import Retention
@@ -142,3 +143,61 @@ async def test_a_timer_that_returns_an_error_is_reported(world: SimulatedCluster
     )
     with patch("raftlog.node.state.apply_queue.NOTICE_SPAN", SECOND):
         await until(lambda: not list(queue.conditions()), 2)
+
+
+class Reports(Machine):
+    pages: Table[int, bytes]
+    rendered: list[int]
+
+    def __init__(self) -> None:
+        self.rendered = []
+
+    @command
+    def plan(self, context: Context, numbers: list[int], size: int) -> None:
+        for number in numbers:
+            context.call_after(0, self.render, number, size, name=str(number))
+
+    @command
+    def render(self, number: int, size: int) -> None:
+        self.rendered.append(number)
+        self.pages[number] = bytes(size)
+
+    @command
+    def give_up(self, context: Context, number: int) -> None:
+        context.cancel_timer(str(number))
+        context.call_after(0, self.remove_all)
+
+    @command
+    def remove_all(self) -> None:
+        self.pages.clear()
+
+
+@cluster_test(machine=Reports)
+async def test_timers_wait_for_space_quietly_and_then_run_once_in_order(world: SimulatedCluster) -> None:
+    with patch.object(table_space, "MIN_LIMIT", 10_500):
+        for host in world.hosts:
+            host.free_bytes = 1000
+        await asyncio.sleep(3)
+        await call(world, encode_call(Reports.plan, list(range(300)), 1000))
+        await asyncio.sleep(1)
+        old = leader_of(world)
+        first = node_of(old).status().last
+        await asyncio.sleep(10)
+        assert node_of(old).status().last - first <= 11
+        assert machine_of(old).rendered == list(range(10))
+
+        # The waiting timers survive in a snapshot, and a new leader takes them over.
+        node_of(old).replica(META_GROUP).snapshot_schedule.request()
+        await asyncio.sleep(1)
+        await old.crash()
+        await asyncio.sleep(3)
+        await old.start()
+        await call(world, encode_call(Reports.give_up, 10))
+        await until(lambda: len(machine_of(old).rendered) == 20)
+        assert len(machine_of(old).pages) == 10
+
+        for host in world.hosts:
+            host.free_bytes = 100 << 30
+        await until(lambda: not node_of(old).replica(META_GROUP).applier.timers.since, 5)
+    await wait_for_equal_states(world)
+    assert machine_of(old).rendered == [number for number in range(300) if number != 10]

@@ -8,7 +8,14 @@ from raftlog import Context, Kind, Machine, MachineError, SqlMachine, Table, com
 from raftlog.core.deployment import Deployment
 from raftlog.core.entry import Command, CommandId, EntryKind
 from raftlog.core.ids import EntryId
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC, HAS_TIMERS, KEEPS_DATES, LEVEL, Versions
+from raftlog.core.versions import (
+    COMMANDS_ARE_ATOMIC,
+    HAS_TIMERS,
+    KEEPS_DATES,
+    LEVEL,
+    TIMERS_WAIT_FOR_SPACE,
+    Versions,
+)
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import FaultReport
 from raftlog.machine.applying.state_digests import state_digest
@@ -138,12 +145,20 @@ class Jobs(Machine):
         self.rows[key] = 1
 
 
-def test_a_timer_ignores_the_limit_of_tables_and_the_rest_of_its_entry_does_not() -> None:
-    log, applier = Log(), Applier(Jobs)
+@pytest.mark.parametrize(
+    "level, rows, waiting", [(TIMERS_WAIT_FOR_SPACE - 1, ["timer"], 0), (TIMERS_WAIT_FOR_SPACE, [], 1)]
+)
+def test_a_timer_passes_the_limit_of_tables_only_in_older_logs(
+    level: int, rows: list[str], waiting: int
+) -> None:
+    log, applier = Log(), Applier(Jobs, versions=Versions(level))
     applier.gate.deployment = Deployment(applier.gate.code, since=0, log_time=0, table_limit=1)
     applier.apply(log.entry(call(Jobs.add_later, "timer")))
     applier.apply(log.entry(*fire_all(applier), call(Jobs.add, "client")))
-    assert list(applier.machine.rows) == ["timer"]
+    assert list(applier.machine.rows) == rows
+    restored = Timers()
+    restored.restore(applier.timers.write(applier.timers.capture()), 1)
+    assert (len(restored), restored.waiting_count, restored.since) == (waiting, waiting, waiting)
 
 
 class Guests(Alarms):

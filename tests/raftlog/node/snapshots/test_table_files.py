@@ -589,15 +589,16 @@ def test_growth_is_rejected_before_the_leaders_or_a_quorums_disk_fills(short, mo
             await call(world, Notes.edit, ROWS - 1, 2, 2)
         assert rejected.value.part == "disk"
         await assert_is_whole(world)
+        await call(world, Notes.edit_later, ROWS + 5)
+        await asyncio.sleep(2)
+        assert "timers that wait for space: 1" in warnings(leader)[0]
         await call(world, Notes.edit, 0, ROWS, 2)
         await call(world, Notes.remove, 0, 10)
-        await call(world, Notes.edit_later, ROWS + 5)
         await back_up_to(SimNodes(world), tmp_path / "backup")
-        await asyncio.sleep(2)
-        assert await call(world, Notes.read, ROWS + 5), "a timer is never rejected"
         for host in hosts:
             host.free_bytes = 100 << 30
         await asyncio.sleep(3)
+        assert await call(world, Notes.read, ROWS + 5), "a timer is never lost"
         await call(world, Notes.edit, ROWS, ROWS, 1)
         await wait_for_equal_states(world)
         assert not [text for host in world.hosts for text in warnings(host)]
