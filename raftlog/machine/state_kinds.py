@@ -79,15 +79,24 @@ class ReadTracker:
     Only `run` is for the state machine's thread. The other methods may be called while a command runs.
     """
 
-    def run(self, reader: Hashable, query: Callable[[], Result]) -> Result:
-        """Run a query, and track `reader` if all that the query depends on is known."""
+    size = 0
+    """The estimated memory for the tracked readers, in bytes."""
+
+    def run(self, reader: Hashable, query: Callable[[], Result], max_bytes: int) -> Result:
+        """Run a query, and track `reader` if all that the query depends on is known.
+
+        To stay within `max_bytes`, the tracker may assume that the query has read more, or not track the reader.
+        """
         return query()
 
     def tracks(self, reader: Hashable) -> bool:
         return False
 
-    def pop_outdated(self) -> list[Hashable]:
-        """Return the readers of what has changed since the last call, and forget them."""
+    def pop_outdated(self, *, matches_keys: bool = True) -> list[Hashable]:
+        """Return the readers of what has changed since the last call, and forget them.
+
+        Without `matches_keys`, a changed row concerns all readers of its table.
+        """
         return []
 
     def forget(self, reader: Hashable) -> None:

@@ -19,7 +19,7 @@ from raftlog.node.applying.queries import ASK_AGAIN, Answer, Answers, LateResult
 from raftlog.node.calls.batches import Done
 from raftlog.node.calls.read_queue import ReadDone
 from raftlog.node.calls.signature_check import without_stamp
-from raftlog.node.calls.watches import Watches, may_watch
+from raftlog.node.calls.watches import Watches, may_watch, size_of_poll
 from raftlog.node.context import NodeContext
 from raftlog.node.drain import Drain
 from raftlog.node.group_manager import GroupManager
@@ -41,6 +41,11 @@ from raftlog.util.event_loop import future_of_callback
 
 _NOT_FOR_CLIENTS = refusal(
     Kind.BAD_COMMAND, "only operators can change the list of state machines: see `raftlog machine`"
+)
+_WATCH_MEMORY_FULL = refusal(
+    Kind.FAILED,
+    "this node's memory for watches is full: close some, give them smaller arguments, "
+    "or spread them over the nodes with follow=False",
 )
 _machine_number, _watches, _first = attrgetter("machine"), attrgetter("counts.watches"), itemgetter(0)
 
@@ -243,23 +248,25 @@ class ClientRequests:
                 may_serve,
                 on_end,
             )
-        # A first poll may get its result at once, and never count. So later polls have a limit too, a little higher.
-        limit = watching.MAX_WATCHES
-        if self._has_watches(limit if query.seen == watching.NOTHING else limit + limit // 20):
-            replica.watches.wake()
-            done(watching.too_many_watches(limit))
-        else:
-            replica.watches.add_poll(query.body, query.seen, caller, done)
+        if (rejection := self._watch_rejection(query)) is not None:
+            for watches in filter(None, [each.watches for each in self._replicas.values()]):
+                watches.drop_departed(frees_memory=rejection is _WATCH_MEMORY_FULL)
+            if (rejection := self._watch_rejection(query)) is not None:
+                replica.watches.wake()
+                done(rejection)
+                return True
+        replica.watches.add_poll(query.body, query.seen, caller, done)
         return True
 
-    def _has_watches(self, count: int) -> bool:
-        """Return whether at least `count` watchers wait at this node."""
-        replicas = self._replicas.values()
-        if sum(map(_watches, replicas)) < count:
-            return False
-        for watches in filter(None, [replica.watches for replica in replicas]):
-            watches.drop_departed()
-        return sum(replica.counts.watches for replica in replicas) >= count
+    def _watch_rejection(self, query: Query) -> Result | None:
+        """Return why this node has no room for a poll, or None if it has."""
+        # A first poll may get its result at once, and never count. So later polls have a limit too, a little higher.
+        limit, is_new = watching.MAX_WATCHES, query.seen == watching.NOTHING
+        if sum(map(_watches, self._replicas.values())) >= (limit if is_new else limit + limit // 20):
+            return watching.too_many_watches(limit)
+        if not self._context.watch_memory.admits(size_of_poll(query.body), is_new=is_new):
+            return _WATCH_MEMORY_FULL
+        return None
 
     def _may_serve_watches(self, replica: Replica) -> bool:
         # A stuck call hides whatever has been committed after it.

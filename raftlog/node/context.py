@@ -18,6 +18,7 @@ from raftlog.node.offload import Offload
 from raftlog.node.replay import SnapshotBuilder
 from raftlog.node.scheduler import Scheduler
 from raftlog.node.skipped_checks import SkippedChecks
+from raftlog.node.watch_memory import WatchMemory
 from raftlog.storage import Wal
 from raftlog.storage.snapshots import SnapshotId
 from raftlog.transport.peer.bulk import Bulk
@@ -61,6 +62,7 @@ class NodeContext(Protocol):
     """The wall-clock time at which the node was started."""
     hash_seeds: HashSeeds
     digest_budget: DigestBudget
+    watch_memory: WatchMemory
     skipped_checks: SkippedChecks
     failpoints: Failpoints
     scheduler: Scheduler
@@ -149,6 +151,7 @@ class GroupContext:
         self.has_unserved_group = node.has_unserved_group
         self.hash_seeds = node.hash_seeds
         self.digest_budget = node.digest_budget
+        self.watch_memory = node.watch_memory
         self.skipped_checks = node.skipped_checks
         self.failpoints = node.failpoints
         self.send = node.send

@@ -59,6 +59,7 @@ from raftlog.node.splitting.driver import SplitDriver
 from raftlog.node.splitting.follower import SplitFollower
 from raftlog.node.state.apply_queue import APPLY_SLICE
 from raftlog.node.state.standing import Standing
+from raftlog.node.watch_memory import WatchMemory
 from raftlog.storage import DirectoryIdentity, Wal
 from raftlog.storage.directory.new_addresses import NewAddresses
 from raftlog.storage.directory.skipped_commands import Skipped, by_group
@@ -236,6 +237,7 @@ class Node:
         self.has_access_list = has_access_list
         self.started_at = clock.wall()
         self.skipped_checks = skipped_checks or SkippedChecks(on_event)
+        self.watch_memory = WatchMemory()
         self.digest_budget = DigestBudget(clock.monotonic())
         self.restored_states: dict[tuple[SnapshotId, object], RestoredState] = {}
         self.ended_logs = EndedLogs()

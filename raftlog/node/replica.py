@@ -140,7 +140,7 @@ class Replica:
         self.timer_schedule = TimerSchedule(self.state, self.proposals)
         self.reads = ReplicaReads(self.state, self.transfer, self._errors, self.counts, limits.reads)
         self._reads = self.reads.queue
-        self.watch_budget = WatchBudget()
+        self.watch_budget = WatchBudget(context.watch_memory)
         self.watches: Watches | None = None
         """None while no query is watched."""
         self._deferral = ApplyDeferral(context, group, self.apply_queue, self._reads)

@@ -31,6 +31,10 @@ class Stock(Machine):
         return 1 / self.counts.get(item, 1)
 
     @query(merge=lambda call, results: sum(results))
+    def sum_of(self, items: list[str]) -> int:
+        return sum(self.counts.get(item, 0) for item in items)
+
+    @query(merge=lambda call, results: sum(results))
     def total(self, seconds: float = 0, reader: int = 0) -> int:
         """Add up all counts, which takes `seconds` of virtual time."""
         if seconds:

@@ -14,6 +14,7 @@ feature levels 10 and 11.
 - `savepoints`: rolls back the rows that a block within a call has changed.
 - `access`: reads, measures, divides and releases a state between calls.
 - `read_tracker`: which rows a watched query has read.
+- `key_index`: finds the watched queries that have read a changed key.
 - `paging`: the built-in query behind the pages of rows in the console and in `raftlog tables`.
 - `comparison`: finds the rows that a long call has not changed.
 - `key_codec`, `value_codec`, `limits`: the encodings of keys and values, and their max sizes.

@@ -1,31 +1,50 @@
 """`TableReadTracker`: records what queries read from an atomic class, and finds those that a change concerns."""
 
-from bisect import bisect_left
-from collections import Counter, deque
-from collections.abc import Callable, Hashable, Iterator
-from typing import Final, TypeAlias
+from collections import deque
+from collections.abc import Callable, Hashable
+from heapq import nlargest
+from itertools import count, pairwise
+from typing import Final, NamedTuple, TypeAlias
 
+from raftlog.machine.atomic.key_codec import END, FIRST
+from raftlog.machine.atomic.key_index import KeyIndex, Range
 from raftlog.machine.atomic.rows import Reads, Rows
 from raftlog.machine.atomic.store import Store
 from raftlog.machine.result import Result
 from raftlog.machine.state_kinds import ReadTracker
 
-_MAX_RANGES: Final = 1024
-"""The number of keys and ranges in one table beyond which a query counts as having read all between them."""
+_KEY_BYTES: Final = 200
+_RANGE_BYTES: Final = 300
+_TABLE_BYTES: Final = 300
+_VALUE_BYTES: Final = 200
+"""The memory for one read of each kind, with its index entry and without the bytes of keys."""
+_MAX_COARSE_RANGES: Final = 64
+_COMPARED_BYTES: Final = 256
+"""The length of the prefixes by which the distance between two keys is estimated."""
 
-_Range: TypeAlias = tuple[bytes, bytes]
-"""The keys with `start <= key < stop`."""
 _Value: TypeAlias = tuple[bool, str]
 """Names an attribute, or with True the `key_version` of a table whose rows were counted."""
 
 
-class _Record:
+class _ReadSet(NamedTuple):
+    """Distinct keys and ranges that cover what a query has read from one table."""
+
+    keys: tuple[bytes, ...]
+    ranges: tuple[Range, ...]
+
+    @property
+    def size(self) -> int:
+        keys = _KEY_BYTES * len(self.keys) + sum(map(len, self.keys))
+        return _TABLE_BYTES + keys + sum(_RANGE_BYTES + len(start) + len(stop) for start, stop in self.ranges)
+
+
+class _Record(NamedTuple):
     """What one run of a query has read."""
 
-    def __init__(self, reader: Hashable) -> None:
-        self.reader = reader
-        self.ranges: dict[str, list[_Range]] = {}
-        self.values: dict[_Value, object] = {}
+    number: int
+    tables: dict[str, _ReadSet]
+    values: dict[_Value, object]
+    size: int
 
 
 class TableReadTracker(ReadTracker):
@@ -33,24 +52,31 @@ class TableReadTracker(ReadTracker):
 
     Rows log the keys that they store. Attributes and counts are few, so they are compared instead.
 
-    Invariant: the logs and `_new` are the only objects that the state machine's thread shares with the caller's.
+    Invariants:
+
+    - A record covers all that its query has read. It may cover more, which only causes needless runs.
+    - The logs and `_new` are the only objects that the state machine's thread shares with the caller's.
     """
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._new: deque[_Record] = deque()
+        self._numbers = count()
+        self._new: deque[tuple[Hashable, _Record | None]] = deque()
+        """The readers that have run, each with its record if that was small enough."""
         self._records: dict[Hashable, _Record] = {}
-        self._ranges = {name: _RangeIndex() for name in store.tables}
+        self._indexes = {name: KeyIndex() for name in store.tables}
+        self._readers: dict[str, dict[int, Hashable]] = {name: {} for name in store.tables}
+        """The readers of each table's rows, by the numbers of their records."""
         self._values: dict[_Value, tuple[object, dict[Hashable, None]]] = {}
         """Each value that was read, with its readers."""
         self._is_closed = False
         for table in store.tables.values():
             table.rows.changed_keys = []
 
-    def run(self, reader: Hashable, query: Callable[[], Result]) -> Result:
+    def run(self, reader: Hashable, query: Callable[[], Result], max_bytes: int) -> Result:
         if self._is_closed:
             return query()
-        store, record = self._store, _Record(reader)
+        store = self._store
         attributes: dict[str, object] = {}
         reads = {name: Reads() for name in store.tables}
         try:
@@ -64,22 +90,22 @@ class TableReadTracker(ReadTracker):
                 self._stop_recording()
         if not is_recorded:
             return result
-        record.values = {(False, name): data for name, data in attributes.items()}
-        for name, read in reads.items():
-            ranges = list(dict.fromkeys((start, stop) for start, stop in read.ranges if start < stop))
-            if len(ranges) > _MAX_RANGES:
-                ranges = [(min(ranges)[0], max(stop for _, stop in ranges))]
-            record.ranges[name] = ranges
-            if read.key_version is not None:
-                record.values[True, name] = read.key_version
-        self._new.append(record)
+        values: dict[_Value, object] = {(False, name): data for name, data in attributes.items()}
+        values |= {
+            (True, name): read.key_version for name, read in reads.items() if read.key_version is not None
+        }
+        size = _VALUE_BYTES * len(values)
+        tables = _read_sets(reads, max_bytes - size)
+        size += sum(read_set.size for read_set in tables.values())
+        record = _Record(next(self._numbers), tables, values, size)
+        self._new.append((reader, record if size <= max_bytes else None))
         return result
 
     def tracks(self, reader: Hashable) -> bool:
         self._index_new()
         return reader in self._records
 
-    def pop_outdated(self) -> list[Hashable]:
+    def pop_outdated(self, *, matches_keys: bool = True) -> list[Hashable]:
         self._index_new()
         outdated: dict[Hashable, None] = {}
         attributes = dict(self._store.attribute_versions())  # of one state, although a command may be running
@@ -89,27 +115,24 @@ class TableReadTracker(ReadTracker):
         for name, table in self._store.tables.items():
             if (keys := _pop_changed_keys(table.rows)) is None:
                 outdated |= dict.fromkeys(self._records)
-            else:
-                outdated |= dict.fromkeys(self._ranges[name].readers_of(keys))
+            elif keys and (numbered := self._readers[name]):
+                numbers = self._indexes[name].readers_of(keys) if matches_keys else numbered
+                outdated |= dict.fromkeys(map(numbered.__getitem__, numbers))
         for reader in outdated:
-            self.forget(reader)
+            self._remove(reader)
         return list(outdated)
 
     def forget(self, reader: Hashable) -> None:
-        if (record := self._records.pop(reader, None)) is None:
-            return
-        for name, ranges in record.ranges.items():
-            self._ranges[name].remove(reader, ranges)
-        for value in record.values:
-            del (readers := self._values[value][1])[reader]
-            if not readers:
-                del self._values[value]
+        self._index_new()
+        self._remove(reader)
 
     def close(self) -> None:
         self._is_closed = True
         self._stop_recording()  # a stuck query never does, and the reads of all commands would pile up
-        for table in self._store.tables.values():
+        for name, table in self._store.tables.items():
             table.rows.changed_keys = None
+            self._indexes[name], self._readers[name] = KeyIndex(), {}
+        self._records, self._values, self.size = {}, {}, 0
 
     def _stop_recording(self) -> None:
         self._store.read_attributes = None
@@ -118,16 +141,32 @@ class TableReadTracker(ReadTracker):
 
     def _index_new(self) -> None:
         while self._new:
-            record = self._new.popleft()
-            self.forget(record.reader)
-            self._records[record.reader] = record
-            for name, ranges in record.ranges.items():
-                self._ranges[name].add(record.reader, ranges)
+            reader, record = self._new.popleft()
+            self._remove(reader)
+            if record is None:
+                continue
+            self._records[reader] = record
+            self.size += record.size
+            for name, read_set in record.tables.items():
+                self._indexes[name].add(record.number, *read_set)
+                self._readers[name][record.number] = reader
             for value, seen in record.values.items():
                 earlier, readers = self._values.setdefault(value, (seen, {}))
-                readers[record.reader] = None
+                readers[reader] = None
                 if earlier != seen:  # at least one of the readers is outdated
                     self._values[value] = object(), readers
+
+    def _remove(self, reader: Hashable) -> None:
+        if (record := self._records.pop(reader, None)) is None:
+            return
+        self.size -= record.size
+        for name, read_set in record.tables.items():
+            self._indexes[name].remove(record.number, *read_set)
+            del self._readers[name][record.number]
+        for value in record.values:
+            del (readers := self._values[value][1])[reader]
+            if not readers:
+                del self._values[value]
 
 
 def _pop_changed_keys(rows: Rows) -> list[bytes] | None:
@@ -140,37 +179,38 @@ def _pop_changed_keys(rows: Rows) -> list[bytes] | None:
     return keys
 
 
-def _common_prefix(start: bytes, stop: bytes) -> bytes:
-    if stop.startswith(start):
-        return start
-    return start[: next(at for at, (low, high) in enumerate(zip(start, stop, strict=False)) if low != high)]
+def _read_sets(reads: dict[str, Reads], max_bytes: int) -> dict[str, _ReadSet]:
+    """Divide `max_bytes` between the tables that were read. Small read sets leave their rest to larger ones."""
+    tables: dict[str, _ReadSet] = {}
+    for name, read in reads.items():
+        ranges = tuple(dict.fromkeys((start, stop) for start, stop in read.ranges if start < stop))
+        if read.keys or ranges:
+            tables[name] = _ReadSet(tuple(read.keys), ranges)
+    for done, (size, name) in enumerate(sorted((read_set.size, name) for name, read_set in tables.items())):
+        if size > (share := max_bytes // (len(tables) - done)):
+            tables[name] = _coarsened(tables[name], share)
+        max_bytes -= tables[name].size
+    return tables
 
 
-class _RangeIndex:
-    """Finds the ranges that contain a key. All keys of a range begin with the common prefix of its bounds."""
+def _coarsened(exact: _ReadSet, max_bytes: int) -> _ReadSet:
+    """Cover a read set with the few ranges that leave out its widest gaps, or else with the whole table."""
+    starts, stops = list[bytes](), list[bytes]()
+    for start, stop in sorted([*exact.ranges, *((key, key + b"\0") for key in exact.keys)]):
+        if stops and start <= stops[-1]:
+            stops[-1] = max(stops[-1], stop)
+        else:
+            starts.append(start)
+            stops.append(stop)
+    longest = max(map(len, starts + stops))
+    if (affordable := (max_bytes - _TABLE_BYTES) // (_RANGE_BYTES + 2 * longest)) < 1:
+        return _ReadSet((), ((FIRST, END),))
+    width = min(longest, _COMPARED_BYTES)
 
-    def __init__(self) -> None:
-        self._by_prefix: dict[bytes, dict[tuple[Hashable, _Range], None]] = {}
-        self._lengths = Counter[int]()
+    def gap_before(at: int) -> int:
+        low, high = stops[at - 1][:width], starts[at][:width]
+        return int.from_bytes(high.ljust(width, b"\0")) - int.from_bytes(low.ljust(width, b"\0"))
 
-    def add(self, reader: Hashable, ranges: list[_Range]) -> None:
-        for each in ranges:
-            self._by_prefix.setdefault(prefix := _common_prefix(*each), {})[reader, each] = None
-            self._lengths[len(prefix)] += 1
-
-    def remove(self, reader: Hashable, ranges: list[_Range]) -> None:
-        for each in ranges:
-            del (entries := self._by_prefix[prefix := _common_prefix(*each)])[reader, each]
-            if not entries:
-                del self._by_prefix[prefix]
-            self._lengths[len(prefix)] -= 1
-            if not self._lengths[len(prefix)]:
-                del self._lengths[len(prefix)]
-
-    def readers_of(self, keys: list[bytes]) -> Iterator[Hashable]:
-        """Yield the reader of each range that contains one of the keys."""
-        keys.sort()
-        for prefix in sorted({key[:length] for length in self._lengths for key in keys}):
-            for reader, (start, stop) in self._by_prefix.get(prefix, ()):
-                if (at := bisect_left(keys, start)) < len(keys) and keys[at] < stop:
-                    yield reader
+    cuts = nlargest(min(affordable, _MAX_COARSE_RANGES) - 1, range(1, len(starts)), key=gap_before)
+    parts = pairwise([0, *sorted(cuts), len(starts)])
+    return _ReadSet((), tuple((starts[first], stops[end - 1]) for first, end in parts))

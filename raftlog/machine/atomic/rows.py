@@ -28,6 +28,8 @@ _SAVED_RECORD_BYTES: Final = 3800
 """The size of the records in a snapshot, which leaves their rows some room to grow."""
 _ROW_BYTES: Final = 24
 """The bytes that each row adds to a record's size, in addition to its key and value."""
+_MAX_READS = 8192
+"""The number of keys, and of ranges, that `Reads` holds."""
 _RECENT: Final = 4
 _MASK: Final = (1 << 64) - 1
 
@@ -98,13 +100,28 @@ def pack(batches: Iterable[Batch]) -> Iterator[Packed]:
 
 
 class Reads:
-    """What a query has read from a table."""
+    """What a query has read from a table. Beyond `_MAX_READS`, it covers more keys instead of growing."""
 
     def __init__(self) -> None:
+        self.keys: set[bytes] = set()
+        """The keys that were looked up, also those that were absent."""
         self.ranges: list[list[bytes]] = []
-        """The start and the stop of each range of keys, also of those that were absent."""
+        """The start and the stop of each range of keys."""
         self.key_version: int | None = None
         """The `Rows.key_version` at which the query has counted the rows."""
+
+    def add_key(self, key: bytes) -> None:
+        (keys := self.keys).add(key)
+        if len(keys) > _MAX_READS:
+            self.add_range([min(keys), max(keys) + b"\0"])
+            keys.clear()
+
+    def add_range(self, bounds: list[bytes]) -> None:
+        """Add a range, which the caller may widen until the query ends."""
+        if len(self.ranges) < _MAX_READS:
+            self.ranges.append(bounds)
+        else:
+            self.ranges[-1] = [FIRST, END]
 
 
 class Rows:
@@ -152,12 +169,12 @@ class Rows:
     def read_size(self) -> int:
         """Return `size` to a query, which then depends on all rows."""
         if self.reads is not None:
-            self.reads.ranges.append([FIRST, END])
+            self.reads.add_range([FIRST, END])
         return self.size
 
     def get(self, key: bytes) -> bytes | None:
         if self.reads is not None:
-            self.reads.ranges.append([key, key + b"\0"])
+            self.reads.add_key(key)
         record = self._record_at(key)
         at = bisect_left(keys := record.keys, key)
         return record.values[at] if at < len(keys) and keys[at] == key else None

@@ -309,7 +309,7 @@ def scan(
     opened = transaction._open(table)
     whole, covered = (start, stop), [origin[0], origin[0]]
     if rows.reads is not None:
-        rows.reads.ranges.append(covered)
+        rows.reads.add_range(covered)
     if (edge := opened.removed_until.get(origin)) is not None:
         start, stop = (start, edge) if reverse else (edge, stop)
     try:

@@ -2,9 +2,12 @@
 
 from typing import Final
 
+from xxhash import xxh3_128_digest
+
 from raftlog.core.ids import Micros
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.typed_machine import method_name_in
+from raftlog.node.watch_memory import WatchMemory
 
 _COSTLY: Final[Micros] = 2_000
 """The time from which a query waits in the lane for costly queries, where it cannot delay cheap ones."""
@@ -12,6 +15,8 @@ _BUSY_SHARE, _IDLE_SHARE = 8, 2
 """Each of the two lanes gets the time divided by these numbers: while entries are being applied, and otherwise."""
 _BURST: Final[Micros] = 50_000
 """How far a lane may run ahead of its share."""
+_MATCHING_BURST: Final[Micros] = 1_000_000
+"""How far the matching of writes may run ahead of its share. A pause of the process must not rerun all queries."""
 _RUNAWAY: Final[Micros] = 1_000_000
 _MAX_RUNAWAYS: Final = 64
 
@@ -19,16 +24,20 @@ _MAX_RUNAWAYS: Final = 64
 class WatchBudget:
     """The accounts of two lanes, for cheap and for costly queries. A lane is named by whether it is the costly one.
 
+    A third account pays for matching writes against what the queries have read.
+
     The budget outlasts a replica's `Watches`, because a runaway query ends those, and its watchers then come back.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, memory: WatchMemory) -> None:
+        self.memory = memory
         self.changed_at: Micros = 0
         """When entries were last applied."""
         self._paid_until: list[Micros] = [0, 0]
+        self._matching_paid_until: Micros = 0
         self._costs: dict[str, Micros] = {}
         self._runaways: dict[bytes, Result] = {}
-        """The queries whose last run has failed after a long time, with their faults."""
+        """The digests of the queries whose last run has failed after a long time, with their faults."""
 
     def lane_of(self, took: Micros) -> bool:
         return took >= _COSTLY
@@ -39,21 +48,32 @@ class WatchBudget:
 
     def estimate(self, body: bytes) -> Micros:
         """Return the likely time of a query that is not watched yet."""
-        return _RUNAWAY if body in self._runaways else self._costs.get(method_name_in(body), 0)
+        return (
+            _RUNAWAY if xxh3_128_digest(body) in self._runaways else self._costs.get(method_name_in(body), 0)
+        )
 
     def fault_of(self, body: bytes, now: Micros) -> Result | None:
         """Return the fault of a runaway query, as long as the query may not run again."""
-        return self._runaways.get(body) if now < self.opens_at(True) else None
+        return self._runaways.get(xxh3_128_digest(body)) if now < self.opens_at(True) else None
 
     def record(self, body: bytes, took: Micros, result: Result) -> None:
         """Remember how a run has ended."""
-        self._runaways.pop(body, None)
+        self._runaways.pop(digest := xxh3_128_digest(body), None)
         if result.kind is Kind.OK:
             self._costs[method_name_in(body)] = took
         elif result.kind is Kind.FAULT and took >= _RUNAWAY:
-            self._runaways[body] = result
+            self._runaways[digest] = result
             if len(self._runaways) > _MAX_RUNAWAYS:
                 del self._runaways[next(iter(self._runaways))]
+
+    def may_match(self, now: Micros) -> bool:
+        """Return whether there is time to match written keys. Otherwise a write concerns all readers of its table."""
+        return now >= self._matching_paid_until - _MATCHING_BURST
+
+    def pay_matching(self, cost: Micros, now: Micros) -> None:
+        """Charge for matching that has just ended. The debt is capped, so that watches soon become exact again."""
+        paid_until = max(self._matching_paid_until, now - cost) + cost * _BUSY_SHARE
+        self._matching_paid_until = min(paid_until, now + 2 * _MATCHING_BURST)
 
     def pay(self, lane: bool, cost: Micros, now: Micros) -> None:
         """Charge a lane for time that has just been spent. A surprise must not hold up all cheap queries for long."""

@@ -37,8 +37,8 @@ _BYTES_PER_MICROSECOND: Final = 500
 _MAX_BACKGROUND_COST: Final[Micros] = 1_000_000
 """The max cost of a query that goes on outside the state machine's thread. It may only have been waiting."""
 _MAX_BATCH: Final = 128
-_MAX_KEPT_BYTES = 64 << 20
-"""The size of the results that are kept for watchers who arrive later. Beyond it, only digests are kept."""
+_WATCH_BYTES: Final = 1024
+"""The memory for a watch, without its arguments, reads and result."""
 _ASK_AGAIN: Final = refusal(
     Kind.FAILED, "this node has stopped watching the query: ask again", retry_after=1_000
 )
@@ -102,6 +102,7 @@ class Watches(QueryCaller):
     - A result is of a state that is not older than the state at the poll's arrival, and the same holds for its time.
     - A watch whose polls may have missed a change is queued or running, or waits in `_timed` for time to pass.
     - Results come only from a state whose queries need no confirmation.
+    - The node's `WatchMemory` is charged for all that this object holds, until the object ends.
     """
 
     def __init__(
@@ -137,7 +138,9 @@ class Watches(QueryCaller):
         self._polls: deque[_Poll] = deque()
         self._lanes = {False: deque[_Watch](), True: deque[_Watch]()}
         """The watches that wait to be run, in the lanes of `WatchBudget`."""
-        self._kept_bytes = 0
+        self._held_bytes = 0
+        """The memory for watches, polls and results. The tracker counts the memory for reads."""
+        self._charged_bytes = 0
         self._swept_at: Micros = 0
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at: Micros = 0
@@ -150,7 +153,10 @@ class Watches(QueryCaller):
             done(fault)
             self.wake()
             return
-        watch = self._watches.pop(body, None) or _Watch(body, self._budget.estimate(body))
+        if (watch := self._watches.pop(body, None)) is None:
+            watch = _Watch(body, self._budget.estimate(body))
+            self._charge(_WATCH_BYTES + len(body))
+        self._charge(len(body))  # the poll's request has its own copy
         self._watches[body], watch.used_at = watch, now
         watch.polls[poll := _Poll(watch, seen, caller, done, now + _POLL_TIME)] = None
         self._polls.append(poll)
@@ -173,19 +179,31 @@ class Watches(QueryCaller):
             self.end()
             return False
         if (position := self._queue.position) != self._position:
-            self._position, self._budget.changed_at = position, self._clock.monotonic()
+            began = self._budget.changed_at = self._clock.monotonic()
+            self._position = position
+            outdated = self._tracker.pop_outdated(matches_keys=self._budget.may_match(began))
+            now = self._clock.monotonic()
+            self._budget.pay_matching(now - began, now)
+            self._charge(0)
             untracked, self._untracked = self._untracked, {}
-            for watch in (*untracked, *cast("list[_Watch]", self._tracker.pop_outdated())):
+            for watch in (*untracked, *cast("list[_Watch]", outdated)):
                 watch.is_outdated = True
                 self._enqueue(watch)
         return True
 
-    def drop_departed(self) -> None:
-        """End the polls of watchers who have left, which would otherwise count until their time is up."""
-        if (now := self._clock.monotonic()) >= self._swept_at + _SWEEP_TIME or len(self._polls) <= _MAX_BATCH:
+    def drop_departed(self, *, frees_memory: bool) -> None:
+        """End the polls of watchers who have left, which would otherwise count until their time is up.
+
+        With `frees_memory`, also forget the watches without polls, although their watchers may be about to poll again.
+        """
+        is_small = len(self._polls) <= _MAX_BATCH and len(self._watches) <= _MAX_BATCH
+        if (now := self._clock.monotonic()) >= self._swept_at + _SWEEP_TIME or is_small:
             self._swept_at = now
             for poll in [poll for poll in self._polls if not poll.caller.is_waiting()]:
                 self._answer(poll, _ASK_AGAIN)
+            for watch in list(self._watches.values()) if frees_memory else ():
+                if not (watch.polls or watch.is_running):
+                    self._drop(watch)
 
     def wake(self) -> None:
         """Look for work soon, after the callers of the commands that were just applied have their results."""
@@ -201,9 +219,11 @@ class Watches(QueryCaller):
         if self._timer is not None:
             self._timer.cancel()
         self._tracker.close()
+        self._charge(0)
         self._on_end()
         while self._polls:
             self._answer(self._polls.popleft(), _ASK_AGAIN)
+        self._watches.clear()
 
     # -- as the caller of the queries
 
@@ -226,7 +246,9 @@ class Watches(QueryCaller):
             report_clock_reads(partial(setattr, watch, "reads_clock", True))
             began, watch.took = self._clock.monotonic(), QUERY_TIMEOUT  # in case the run is abandoned
             try:
-                return self._tracker.run(watch, partial(ask, machine, body))
+                return self._tracker.run(
+                    watch, partial(ask, machine, body), self._budget.memory.room_for_reads()
+                )
             finally:
                 watch.took = self._clock.monotonic() - began
 
@@ -294,7 +316,8 @@ class Watches(QueryCaller):
                 and poll.runs_before < poll.watch.runs
             ):
                 poll.ends_at, poll.watch.used_at = now + _POLL_TIME, now
-                self._watches[poll.watch.body] = self._watches.pop(poll.watch.body, poll.watch)
+                if self._watches.get(poll.watch.body) is poll.watch:
+                    self._watches[poll.watch.body] = self._watches.pop(poll.watch.body)
                 poll.is_overdue = True
                 polls.append(poll)
             else:
@@ -304,15 +327,29 @@ class Watches(QueryCaller):
         while (
             self._watches and (oldest := next(iter(self._watches.values()))).used_at <= now - 2 * _POLL_TIME
         ):
-            del self._watches[oldest.body]
-            self._keep(oldest, None)
-            self._forget_reads(oldest)
+            self._drop(oldest)
+
+    def _drop(self, watch: _Watch) -> None:
+        del self._watches[watch.body]
+        self._keep(watch, None)
+        self._forget_reads(watch)
+        self._charge(-_WATCH_BYTES - len(watch.body))
+        if not (watch.polls or watch.is_running):
+            watch.body = b""  # a lane or an answered poll may refer to the watch for a while
 
     def _forget_reads(self, watch: _Watch) -> None:
         watch.reads_clock = False
         self._untracked.pop(watch, None)
         self._timed.pop(watch, None)
         self._tracker.forget(watch)
+        self._charge(0)
+
+    def _charge(self, held_bytes: int) -> None:
+        """Add to the held memory, and update the node's account, also for changes of the tracker's size."""
+        self._held_bytes += held_bytes
+        size = 0 if self._has_ended else self._held_bytes + self._tracker.size
+        self._budget.memory.used += size - self._charged_bytes
+        self._charged_bytes = size
 
     def _lane_of(self, watch: _Watch) -> bool:
         return self._budget.lane_of(watch.took)
@@ -370,12 +407,14 @@ class Watches(QueryCaller):
         if not self.refresh():
             return
         self._counts.watch_runs += 1
+        began = self._clock.monotonic()
         if result.kind not in RESULT_KINDS or self._watches.get(watch.body) is not watch:
             watch.is_outdated = True
             self._tracker.forget(watch)
-        elif result.kind is Kind.FAULT or late_since is not None or not self._tracker.tracks(watch):
+        elif result.kind is Kind.FAULT or late_since is not None or not self._index_reads(watch):
             watch.is_outdated |= position != self._position
             self._untracked[watch] = None
+        cost += self._clock.monotonic() - began
         watch.digest = digest_of(result)
         still_holds = not (watch.is_outdated or watch.reads_clock)
         self._keep(watch, result if still_holds else None)
@@ -392,11 +431,23 @@ class Watches(QueryCaller):
         self._enqueue(watch)
         self.wake()
 
+    def _index_reads(self, watch: _Watch) -> bool:
+        """Charge for the reads of a run, and return whether the tracker knows them."""
+        is_tracked = self._tracker.tracks(watch)
+        self._charge(0)
+        # Runs see the account as it was before their batch, so together they can overdraw it.
+        if is_tracked and not self._budget.memory.admits(0, is_new=True):
+            self._tracker.forget(watch)
+            return False
+        return is_tracked
+
     def _keep(self, watch: _Watch, result: Result | None) -> None:
-        self._kept_bytes -= 0 if watch.result is None else len(watch.result.body)
+        """Keep a result for watchers who arrive later, if there is room. Otherwise they need a run of their own."""
+        self._charge(0 if watch.result is None else -len(watch.result.body))
         watch.result = None
-        if result is not None and self._kept_bytes + len(result.body) <= _MAX_KEPT_BYTES:
-            watch.result, self._kept_bytes = result, self._kept_bytes + len(result.body)
+        if result is not None and len(result.body) <= self._budget.memory.room_for_result():
+            watch.result = result
+            self._charge(len(result.body))
 
     def _answer(self, poll: _Poll, result: Result) -> Micros:
         """Answer a poll unless it has its answer, and return the estimated cost."""
@@ -405,6 +456,7 @@ class Watches(QueryCaller):
         poll.done = None
         del poll.watch.polls[poll]
         self._counts.watches -= 1
+        self._charge(-len(poll.watch.body))
         done(result)
         return _DELIVERY_COST + len(result.body) // _BYTES_PER_MICROSECOND
 
@@ -416,6 +468,11 @@ def _needs_own_run(poll: _Poll) -> bool:
     making each other's results outdated.
     """
     return poll.seen == NOTHING or not poll.watch.reads_clock
+
+
+def size_of_poll(body: bytes) -> int:
+    """Return the max memory that `Watches.add_poll` charges for a query."""
+    return _WATCH_BYTES + 2 * len(body)
 
 
 def may_watch(state: ReplicaState) -> bool:

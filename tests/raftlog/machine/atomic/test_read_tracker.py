@@ -1,5 +1,7 @@
 """`TableReadTracker`, against a model that runs every query after every command."""
 
+import gc
+import tracemalloc
 from functools import partial
 from itertools import islice
 from random import Random
@@ -7,7 +9,7 @@ from random import Random
 import pytest
 
 from raftlog import Machine, Table, command, encode_call, query
-from raftlog.machine.atomic import read_tracker
+from raftlog.machine.atomic import rows as rows_module
 from tests.support.logs import Replica, snapshot
 
 KEYS = ["", "a", "a\0", "aa", "ab", "b", "ba", "bb", "c", "é"]
@@ -25,6 +27,8 @@ READS = {
     "copy": lambda self, *_: self.rows.copy(),
     "equal": lambda self, key, _: self.rows == {key: 1},
     "nested": lambda self, key, _: (list(self.rows.range("")), self.rows.get(key)),
+    "many": lambda self, key, _: [self.rows.get(each) for each in KEYS if each != key],
+    "scans": lambda self, key, _: [list(self.rows.range(prefix=each)) for each in KEYS[1:] if each != key],
     "chosen": lambda self, *_: self.rows.get(self.chosen),
     "joined": lambda self, key, other: [self.rows.get(self.links.get(each, "")) for each in (key, other)],
 }
@@ -60,6 +64,14 @@ class Shelf(Machine):
     def read(self, how: str, key: str, other: str) -> str:
         return repr(READS[how](self, key, other))
 
+    @query
+    def count(self, prefixes: list[str], lookups: int, scans: bool = False) -> int:
+        keys = [f"{prefix}{number:04}" for prefix in prefixes for number in range(lookups)]
+        return sum(len(list(self.rows.range(prefix=key))) if scans else key in self.rows for key in keys)
+
+
+ROOMY = 1 << 20
+
 
 class Watched:
     def __init__(self):
@@ -69,8 +81,15 @@ class Watched:
     def ask(self, reader):
         return self.replica.applier.query(encode_call(Shelf.read, *reader))
 
-    def run(self, reader):
-        return self.tracker.run(reader, partial(self.ask, reader))
+    def run(self, reader, max_bytes=ROOMY):
+        return self.tracker.run(reader, partial(self.ask, reader), max_bytes)
+
+    def count(self, reader, max_bytes, *arguments):
+        body = encode_call(Shelf.count, *arguments)
+        assert (
+            self.tracker.run(reader, partial(self.replica.applier.query, body), max_bytes).kind.name == "OK"
+        )
+        return self.tracker.tracks(reader)
 
     def change(self, how, key, other="", value=1):
         self.replica.call(Shelf.change, how, key, other, value)
@@ -78,17 +97,28 @@ class Watched:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_every_changed_result_is_outdated(seed, monkeypatch):
+def test_every_changed_result_is_outdated_however_coarse_its_record(seed, monkeypatch):
+    def run(reader):
+        return shelf.run(reader, random.choice(sizes))
+
     random, shelf = Random(seed), Watched()
-    monkeypatch.setattr(read_tracker, "_MAX_RANGES", random.choice((1, 1024)))
+    sizes = (ROOMY,) if seed == 0 else (0, 610, 950, 1300, 2048, ROOMY)
+    monkeypatch.setattr(rows_module, "_MAX_READS", (8192, 1, 3)[seed % 3])
     readers = [(how, random.choice(KEYS), random.choice(KEYS)) for how in READS for _ in range(3)]
-    results = {reader: shelf.run(reader) for reader in readers}
+    results = {reader: run(reader) for reader in readers}
     assert {result.kind.name for result in results.values()} == {"OK"}
     changes = [*["put"] * 8, *["remove"] * 4, "link", "link", "choose", "clear", "replace", "fail"]
-    for _ in range(60):
+    for _ in range(50):
+        untracked = [reader for reader in readers if not shelf.tracker.tracks(reader)]
+        assert seed or not untracked
         step = random.choice(changes), random.choice(KEYS), random.choice(KEYS), random.randrange(3)
-        results |= {reader: shelf.run(reader) for reader in shelf.change(*step)}
+        shelf.replica.call(Shelf.change, *step)
+        outdated = shelf.tracker.pop_outdated(matches_keys=random.random() < 0.9)
+        results |= {reader: run(reader) for reader in outdated + untracked}
         assert results == {reader: shelf.ask(reader) for reader in readers}, step
+    for reader in readers:
+        shelf.tracker.forget(reader)
+    assert shelf.tracker.size == 0
 
 
 def test_a_query_is_not_outdated_by_rows_that_it_has_not_read():
@@ -128,11 +158,38 @@ def test_rows_log_no_keys_after_the_last_watch():
     assert shelf.replica.state._raftlog_store.tables["rows"].rows.changed_keys is None
 
 
-def test_too_many_ranges_become_one_that_contains_them_all(monkeypatch):
-    monkeypatch.setattr(read_tracker, "_MAX_RANGES", 1)
+def test_a_coarse_record_leaves_out_the_widest_gaps():
     shelf = Watched()
-    shelf.run(("nested", "a", ""))
-    assert shelf.change("put", "c") == [("nested", "a", "")]
+    assert shelf.count("reader", 1300, ["ann/", "max/", "zoe/"], 300)
+    assert shelf.tracker.size <= 1300
+    assert shelf.change("put", "bob/0001") == shelf.change("put", "max/0300") == []
+    assert shelf.change("put", "max/0150") == ["reader"]
+
+
+def test_without_matching_a_write_concerns_only_the_readers_of_its_table():
+    shelf = Watched()
+    shelf.run(("get", "a", ""))
+    shelf.run(("joined", "a", "a"))
+    shelf.replica.call(Shelf.change, "link", "c", "", 1)
+    assert shelf.tracker.pop_outdated(matches_keys=False) == [("joined", "a", "a")]
+
+
+@pytest.mark.parametrize(
+    "lookups, scans, max_bytes",
+    [(1, False, ROOMY), (40, False, ROOMY), (20, True, ROOMY), (40, False, 2048)],
+)
+def test_the_size_covers_the_real_memory(lookups, scans, max_bytes):
+    shelf = Watched()
+    shelf.count("first", max_bytes, ["first"], lookups, scans)
+    tracemalloc.start()
+    try:
+        for reader in range(50):
+            assert shelf.count(reader, max_bytes, [f"user-{reader}/"], lookups, scans)
+        gc.collect(0)
+        traces = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/machine/atomic/*")])
+    finally:
+        tracemalloc.stop()
+    assert 0 < sum(trace.size for trace in traces.traces) <= shelf.tracker.size <= 51 * max_bytes
 
 
 def test_a_later_reader_of_an_attribute_does_not_hide_its_change():
@@ -161,7 +218,7 @@ def test_a_half_stored_command_does_not_hide_a_changed_count(monkeypatch):
 
 def test_an_abandoned_query_does_not_replace_the_reads_of_a_later_run():
     shelf, reader = Watched(), ("get", "a", "")
-    shelf.tracker.run(reader, partial(shelf.run, reader))  # the outer run reads nothing, and ends last
+    shelf.tracker.run(reader, partial(shelf.run, reader), ROOMY)  # the outer run reads nothing, and ends last
     assert shelf.change("put", "a") == [reader]
 
 
@@ -176,4 +233,4 @@ def test_commands_record_no_reads_while_an_abandoned_query_is_stuck(closes_first
     store = shelf.replica.state._raftlog_store
     if closes_first:
         shelf.tracker.close()
-    shelf.tracker.run("stuck", stuck)
+    shelf.tracker.run("stuck", stuck, ROOMY)

@@ -41,7 +41,7 @@ def test_a_watched_query_is_outdated_by_every_change_of_its_attribute(seed):
     tracker = applier.track_reads()
 
     def watch(name):
-        return tracker.run(name, lambda: applier.query(encode_call(cls.read, name)))
+        return tracker.run(name, lambda: applier.query(encode_call(cls.read, name)), 1 << 20)
 
     for _ in range(20):
         before = {name: watch(name) for name in types}

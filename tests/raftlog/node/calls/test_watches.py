@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from random import Random
 
 import pytest
 
@@ -10,7 +11,8 @@ from raftlog.core.ids import META_GROUP
 from raftlog.machine.applying.command_runner import FAULT
 from raftlog.machine.leader_view import PATIENT_CALLER
 from raftlog.machine.result import Kind, Result
-from raftlog.node.calls import watches
+from raftlog.node import watch_memory
+from raftlog.node.calls import watch_budget, watches
 from raftlog.transport.client import watching
 from statemachines.kv import KeyValue
 from tests.raftlog.server.access import support as access
@@ -33,7 +35,8 @@ async def follow(watch, last):
 async def test_equal_watches_share_a_run_on_a_follower_and_other_rows_cause_none(
     world, keeps_results, monkeypatch
 ):
-    monkeypatch.setattr(watches, "_MAX_KEPT_BYTES", keeps_results << 20)
+    if not keeps_results:
+        monkeypatch.setattr(watch_memory.WatchMemory, "room_for_result", lambda _: 0)
     node = follower_of(world)
     async with client_of(world, "c", [node], follow=False) as client:
         await client.call(Stock.put, "tea", 0)
@@ -172,6 +175,68 @@ async def test_watches_that_come_and_go_do_not_fill_a_node(world, monkeypatch):
             assert await watch.get() == 0
             with suppress(TimeoutError):
                 await watch.get(0.05)
+
+
+@cluster_test(machine=Stock)
+async def test_large_arguments_fill_the_memory_until_their_watchers_leave(world, monkeypatch):
+    monkeypatch.setattr(watch_memory, "MAX_BYTES", 80_000)
+    items = [letter * 10_000 for letter in "abcdefghij"]
+    async with client_of(world, "c") as client:
+        watchers = [asyncio.create_task(follow(client.watch(Stock.share, item), -1)) for item in items[:3]]
+        await asyncio.sleep(1)
+        with pytest.raises(CallFailed, match="memory for watches is full"):
+            await client.watch(Stock.share, items[3]).get(0.5)
+        await asyncio.sleep(2 * watching.POLL_SECONDS)
+        assert not any(watcher.done() for watcher in watchers)
+        for watcher in watchers:
+            watcher.cancel()
+    await asyncio.sleep(0.5)
+    for item in items:
+        async with client_of(world, "c") as client, client.watch(Stock.share, item) as watch:
+            assert await watch.get() == 1
+
+
+@pytest.mark.parametrize("lacks", ["nothing", "memory", "time"])
+@cluster_test(machine=Stock)
+async def test_watches_stay_within_the_memory_and_follow_a_model(world, lacks, monkeypatch):
+    def expected():
+        return {items: sum(model.get(item, 0) for item in items) for items in baskets}
+
+    async def record(items):
+        async for total in client.watch(Stock.sum_of, list(items)):
+            seen[items] = total
+            assert memory.used <= watch_memory.MAX_BYTES * 1.05
+
+    if lacks == "memory":
+        monkeypatch.setattr(watch_memory, "MAX_BYTES", 40_000)
+        monkeypatch.setattr(watch_memory, "_GENEROUS_BYTES", 0)
+    if lacks == "time":
+        monkeypatch.setattr(watch_budget.WatchBudget, "may_match", lambda *_: False)
+    random, names, model, seen = Random(1), [f"item-{n}" for n in range(60)], {}, {}
+    baskets = [tuple(random.sample(names, random.choice((1, 5, 30)))) for _ in range(16)]
+    memory = leader_of(world).node.watch_memory
+    async with client_of(world, "c") as client:
+        watchers = [asyncio.create_task(record(items)) for items in baskets]
+        for count in range(1, 30):
+            model[item := random.choice(names)] = count
+            await client.call(Stock.put, item, count)
+            await until(lambda: seen == expected(), timeout=2, interval=0.02)
+        assert not any(watcher.done() for watcher in watchers)
+        for watcher in watchers:
+            watcher.cancel()
+    await asyncio.sleep(4 * watching.POLL_SECONDS)
+    assert memory.used == 0
+
+
+def test_matching_stops_beyond_its_share_of_the_time_and_resumes():
+    budget, now = watch_budget.WatchBudget(watch_memory.WatchMemory()), 0
+    for _ in range(100):
+        budget.pay_matching(10_000, now := now + 100_000)
+        assert budget.may_match(now)
+    for _ in range(100):
+        budget.pay_matching(50_000, now := now + 100_000)
+    assert not budget.may_match(now)
+    assert budget.may_match(now + 1_000_000)
 
 
 @pytest.mark.real
