@@ -26,6 +26,7 @@ from raftlog.server.certificate_renewal import CertificateRenewal
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.grpc.log_service import LOG, LogService, answer_unary
+from raftlog.server.grpc.stream_generators import StreamGenerators
 from raftlog.server.listener import node_hosts
 from raftlog.server.services import EventService, Service
 from raftlog.server.status import DirectLinks
@@ -96,7 +97,7 @@ class GrpcPort:
         )
         self.health = Health(("", LOG, ADMIN, PEER))
         self._server = grpc.aio.server(
-            interceptors=(self._guard,) if context.access.restricted else (),
+            interceptors=(StreamGenerators(), *([self._guard] if context.access.restricted else [])),
             options=server_options(limits, connections=context.connections.max_accepted),
         )
         services = (self.transport, self.bulk, self.log, self.health)
