@@ -4,6 +4,8 @@ from typing import Final
 
 LIBRARY_REMEDY: Final = "check this node's SQLite library (`raftlog docs installing`)"
 """Part of the text of a failure that does not point to the disk. Failures pass between threads as text."""
+SHORTAGE_REMEDY: Final = "check this node's limits on open files and memory"
+"""Part of the text of a `Shortage`, which does not point to the disk either."""
 
 
 class LocalFailure(BaseException):
@@ -16,6 +18,15 @@ class LocalFailure(BaseException):
     """Whether the command has certainly left the state unchanged, so that queries may still read the state."""
 
 
+class Shortage(LocalFailure):
+    """A file cannot be read now, because open files or memory have run out. The file is not damaged."""
+
+    @classmethod
+    def of(cls, error: OSError) -> Shortage:
+        return cls(f"a file of the tables cannot be used now ({error.strerror}; {SHORTAGE_REMEDY})")
+
+
 def with_disk_remedy(failure: object, remedy: str) -> str:
     """Return a failure's text followed by advice about the disk, unless the text has another remedy."""
-    return str(failure) if LIBRARY_REMEDY in str(failure) else f"{failure}{remedy}"
+    text = str(failure)
+    return text if LIBRARY_REMEDY in text or SHORTAGE_REMEDY in text else f"{text}{remedy}"

@@ -229,7 +229,9 @@ class DiskSpace:
     def _measure(self, measurement: asyncio.Future[Space | None]) -> None:
         try:
             usage = shutil.disk_usage(self._directory)
-            space, self._failure = Space(usage.total, usage.free), ""
+            # Some file systems report 0 blocks. Their free space is unknown, and not 0.
+            space = Space(usage.total, usage.free) if usage.total else None
+            self._failure = "" if usage.total else "the file system reports no size"
         except OSError as error:
             space, self._failure = None, str(error)
         try:

@@ -3,10 +3,11 @@
 All replicas have the same pages, so SQLite's `max_page_count` stops a statement at the same row on every node.
 """
 
-import shutil
 import sys
 from pathlib import Path
 from typing import Final
+
+from raftlog.util.free_space import free_bytes
 
 MAX_GROWTH: Final = 1 << 30
 """The default of `SqlMachine.max_growth`."""
@@ -65,7 +66,7 @@ class CommandLimits:
         if file is None:
             return True
         try:
-            written, free = Path(f"{file}-wal").stat().st_size, shutil.disk_usage(file).free
+            written, free = Path(f"{file}-wal").stat().st_size, free_bytes(file)
         except OSError:
             return False
         return (

@@ -6,10 +6,10 @@ its pages to the WAL. No command may depend on anything in this module, because 
 """
 
 import os
-import shutil
 import sys
 import time
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 from raftlog.machine.local_failure import LocalFailure
@@ -17,6 +17,7 @@ from raftlog.sqlite.command_limits import CACHE_BYTES, MAX_GROWTH
 from raftlog.sqlite.connection import RuledConnection
 from raftlog.sqlite.errors import TooMuchTemporaryData
 from raftlog.sqlite.query_watch import NO_SPACE_FOR_WRITE
+from raftlog.util.free_space import free_bytes
 
 _NEARLY_FULL_BYTES = 4 * CACHE_BYTES
 _SMALL_CACHE_BYTES = 1 << 20
@@ -117,6 +118,6 @@ class DiskSpace:
 
     def _free_bytes(self) -> int:
         try:
-            return shutil.disk_usage(str(self._connection.file)).free
+            return free_bytes(Path(str(self._connection.file)))
         except OSError:  # the state has been replaced
             return sys.maxsize

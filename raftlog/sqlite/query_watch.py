@@ -6,7 +6,6 @@ steps can write a gigabyte, and a more frequent handler would make every query w
 
 import os
 import re
-import shutil
 import sqlite3
 import sys
 import threading
@@ -17,6 +16,7 @@ from typing import Final
 
 from raftlog.machine.applying.faults import QueryCancelled
 from raftlog.sqlite.errors import TooMuchTemporaryData
+from raftlog.util.free_space import free_bytes
 
 MAX_TEMPORARY_BYTES: Final = 4 << 30
 """The default of `SqlMachine.max_query_temp_bytes`."""
@@ -123,21 +123,21 @@ class _TemporaryFiles:
     def __init__(self, folder: Path, thread: int | None) -> None:
         self._folder = folder
         self._counters = _PROCESS / f"task/{thread}/io"
-        self._free_at_start = shutil.disk_usage(folder).free
+        self._free_at_start = free_bytes(folder)
         self._written_at_start = self._written_bytes()
         self._rewritten = 0
         """The written bytes that are known to take no space."""
 
     def why_too_large(self, max_bytes: int, *, is_write: bool) -> str:
         """Return the error message for a query that must stop, or ""."""
-        disk = shutil.disk_usage(self._folder)
+        free = free_bytes(self._folder)
         reserved = min(self._free_at_start // _RESERVED_PART, _MAX_RESERVED_BYTES)
-        is_disk_low = disk.free < max(reserved, _SMALL_BYTES)
-        if is_write and is_disk_low and self._free_at_start - disk.free > _SMALL_BYTES:  # the WAL counts too
+        is_disk_low = free < max(reserved, _SMALL_BYTES)
+        if is_write and is_disk_low and self._free_at_start - free > _SMALL_BYTES:  # the WAL counts too
             return NO_SPACE_FOR_WRITE
         limit = min(max_bytes, _SMALL_BYTES) if is_disk_low else max_bytes
         if self._written_at_start is None or (written := self._written_bytes()) is None:
-            size = self._free_at_start - disk.free
+            size = self._free_at_start - free
         elif (size := written - self._written_at_start - self._rewritten) > limit:
             # Listing the open files is slow on a node with many connections, so it is the last resort.
             rewritten = max(size - _temporary_bytes_of_process(), 0)

@@ -21,6 +21,11 @@ def describe_shortage(error: BaseException) -> str | None:
     return None
 
 
+def is_passing_shortage(error: object) -> bool:
+    """Return whether a call failed for lack of descriptors or kernel memory, which says nothing about a file."""
+    return isinstance(error, OSError) and error.errno in (*_TOO_MANY_FILES, errno.ENOMEM)
+
+
 def one_thread_executor(name: str) -> ThreadPoolExecutor:
     """Return a single-threaded executor whose thread is already started, since starting one later could fail."""
     pool = ThreadPoolExecutor(max_workers=1, thread_name_prefix=name)

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from raftlog.machine.atomic import record_file
-from raftlog.machine.saving import scratch_space
+from raftlog.util import free_space
 
 
 class SmallDisk:
@@ -15,7 +15,7 @@ class SmallDisk:
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.folder = folder
         self.capacity = 1 << 40
-        monkeypatch.setattr(scratch_space, "free_bytes", lambda folder: self.free)
+        monkeypatch.setattr(free_space, "free_bytes", lambda folder: self.free)
         monkeypatch.setattr(record_file, "open", lambda path, mode: _File(self, path), raising=False)
 
     @property

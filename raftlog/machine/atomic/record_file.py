@@ -1,7 +1,7 @@
 """`RecordFile`: a file to which a table appends records, and which snapshots share once it is sealed.
 
 A start trusts only snapshots and the log, so a file needs no recovery. It is open only during a read or a write.
-A file that does not fit on the disk waits in memory (`raftlog.machine.saving.scratch_space`).
+A file that does not fit on the disk, or cannot be opened now, waits in memory (`raftlog.machine.saving.scratch_space`).
 """
 
 import errno
@@ -18,10 +18,12 @@ from typing import Final
 
 from xxhash import xxh3_64, xxh3_64_intdigest
 
-from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.local_failure import LocalFailure, Shortage
 from raftlog.machine.saving import scratch_space
 from raftlog.machine.saving.shared_file import SharedFile
+from raftlog.util import free_space
 from raftlog.util.fsync import sync_path
+from raftlog.util.resource_errors import is_passing_shortage
 
 SUFFIX: Final = ".rows"
 _MIN_SYNCED_BYTES: Final = 64 << 10
@@ -40,11 +42,21 @@ class TableFiles:
         """Why the files can no longer be trusted, so that the state must be rebuilt; empty if they are sound."""
         self.written = 0
         """The bytes of all records that were written so far."""
+        self.in_query = False
+        """Whether the running call is a query, which may fail alone."""
+        self.shortage = ""
+        """Why the running query could not read a file that is sound."""
 
     def fail(self, problem: object) -> LocalFailure:
         """Mark the files as unusable, and return the exception to raise."""
         self.failure = self.failure or f"a file of the tables failed: {problem}"
         return LocalFailure(self.failure)
+
+    def fail_read(self, error: Exception) -> LocalFailure:
+        """Return the exception for a failed read, and mark the files as unusable unless the cause is a shortage."""
+        if isinstance(error, OSError) and is_passing_shortage(error):
+            return Shortage.of(error)
+        return self.fail(error)
 
 
 class RecordFile:
@@ -68,13 +80,13 @@ class RecordFile:
 
     @classmethod
     def begin(cls, folder: Path | None, data: bytes) -> RecordFile:
-        """Return a new file that starts with `data`, and that overflows if the disk is full."""
+        """Return a new file that starts with `data`, and that overflows if it cannot be written now."""
         try:
             (file := cls(folder)).append(data)
         except OSError as error:
             if (
                 folder is None
-                or error.errno not in _NO_SPACE
+                or not _may_succeed_later(error)
                 or not scratch_space.may_overflow(folder, len(data))
             ):
                 raise
@@ -121,13 +133,13 @@ class RecordFile:
             return self.size - len(data)
 
     def append_if_possible(self, data: bytes) -> int | None:
-        """Add data like `append`, but also return None if there is no space for it."""
+        """Add data like `append`, but also return None if the data cannot be written now."""
         if self._has_overflowed and not scratch_space.may_overflow(self._folder, len(data)):
             return None
         try:
             return self.append(data)
         except OSError as error:
-            if error.errno not in _NO_SPACE:
+            if not _may_succeed_later(error):
                 raise
             return None
 
@@ -147,7 +159,7 @@ class RecordFile:
     def store(self) -> None:
         """Write a file that has overflowed, if the disk has space by now. Raises nothing."""
         with self._lock, suppress(OSError):
-            if self._has_overflowed and self._folder and scratch_space.free_bytes(self._folder) >= self.size:
+            if self._has_overflowed and self._folder and free_space.free_bytes(self._folder) >= self.size:
                 self._create(SharedFile(bytes(self._memory), self.size, self._checksum).place)
                 self._memory, self._has_overflowed = b"", False
                 scratch_space.end_overflow(self)
@@ -206,6 +218,10 @@ class RecordFile:
                 make(path)
                 self.path = os.path.abspath(path)
         weakref.finalize(self, _remove, self.path, os.getpid())
+
+
+def _may_succeed_later(error: OSError) -> bool:
+    return error.errno in _NO_SPACE or is_passing_shortage(error)
 
 
 def _remove(path: str, creator: int) -> None:

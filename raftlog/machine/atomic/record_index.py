@@ -15,8 +15,9 @@ from xxhash import xxh3_64_intdigest, xxh32_intdigest
 
 from raftlog.machine.atomic.index_base import SLOT_BYTES, IndexBase
 from raftlog.machine.atomic.record_file import RecordFile, TableFiles
-from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.local_failure import LocalFailure, Shortage
 from raftlog.machine.saving import scratch_space
+from raftlog.util import free_space
 
 MAX_FILE_BYTES = 8 << 20
 MIN_FILE_BYTES = 256 << 10
@@ -67,7 +68,7 @@ class Index:
             id, offset, length, checksum = _SLOT.unpack_from(self.slots, at * _SLOT.size)
             body = self.files[id].read(offset, length)
         except (OSError, KeyError, struct.error) as error:
-            raise owner.fail(error) from error
+            raise owner.fail_read(error) from error
         if xxh3_64_intdigest(body) != checksum:
             raise owner.fail("a record is missing or damaged")
         return body
@@ -158,6 +159,8 @@ class Records:
                 self._append(list(self._records_to_move(budget)), limit, syncs=syncs)
             if dead > allowed:
                 self._free_dead_space(allowed, limit)
+        except Shortage:
+            pass  # the records are stored, and a later write moves the others
         except OSError as error:
             raise self._owner.fail(error) from error
 
@@ -165,7 +168,7 @@ class Records:
         if (folder := self._owner.folder) is None:
             return None
         # Overflow also reveals a quota, which the free space hides.
-        return 0 if scratch_space.overflow_bytes(folder) else scratch_space.free_bytes(folder)
+        return 0 if scratch_space.overflow_bytes(folder) else free_space.free_bytes(folder)
 
     def _free_dead_space(self, allowed: int, limit: int) -> None:
         """Empty whole files, until those whose removal frees space at once have at most `allowed` dead bytes."""

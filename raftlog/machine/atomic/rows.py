@@ -4,8 +4,11 @@ Neighbouring rows share one record of about a page. A record names the range of 
 So every read proves its answer, also that a key is absent. The index also needs far less memory than one of all rows.
 """
 
+import asyncio
+import threading
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import accumulate, chain, pairwise, repeat
 from operator import add, attrgetter
@@ -17,7 +20,7 @@ from xxhash import xxh3_64_intdigest
 from raftlog.machine.atomic.key_codec import END, FIRST
 from raftlog.machine.atomic.record_file import TableFiles
 from raftlog.machine.atomic.record_index import Index, Records
-from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.local_failure import LocalFailure, Shortage
 
 RECORD_BYTES = 4000
 BUFFER_BYTES = 128 << 10
@@ -31,6 +34,9 @@ _ROW_BYTES: Final = 24
 _MAX_READS = 8192
 """The number of keys, and of ranges, that `Reads` holds."""
 _RECENT: Final = 4
+SHORTAGE_RETRIES = 1200
+_SHORTAGE_PAUSE: Final = 0.05
+"""How often, and after how many seconds, a command tries again to open a file."""
 _MASK: Final = (1 << 64) - 1
 
 Batch: TypeAlias = tuple[list[bytes], list[bytes]]
@@ -314,11 +320,26 @@ class Rows:
     def _read(self, key: bytes, *, before: bool) -> Record:
         if (files := self._files).failure:
             raise LocalFailure(files.failure)
-        record = _decode(self._stored.index.find(key, files, before=before))
+        try:
+            record = _decode(self._stored.index.find(key, files, before=before))
+        except Shortage as shortage:
+            record = _decode(self._find_after_shortage(key, shortage, before=before))
         if not (record.start < key <= record.stop if before else record.start <= key < record.stop):
             raise files.fail("a record is missing")
         self._recent = record, *self._recent[: _RECENT - 1 if record.size < _BATCH_BYTES else 0]
         return record
+
+    def _find_after_shortage(self, key: bytes, shortage: Shortage, *, before: bool) -> bytes:
+        """Fail a query. Let any other call wait for the shortage to pass, since its failure costs a rebuild."""
+        if (files := self._files).in_query:
+            files.shortage = str(shortage)
+            raise shortage
+        # The event loop must not wait, because it closes the connections that hold the descriptors.
+        for _ in range(0 if asyncio._get_running_loop() else SHORTAGE_RETRIES):
+            threading.Event().wait(_SHORTAGE_PAUSE)  # the sandbox rejects `time.sleep`
+            with suppress(Shortage):
+                return self._stored.index.find(key, files, before=before)
+        raise files.fail(shortage)
 
     def _changed_record_at(self, key: bytes) -> Record:
         changed = self._changed

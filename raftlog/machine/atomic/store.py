@@ -15,7 +15,7 @@ from raftlog.machine.atomic.rows import Rows, RowsView, Totals
 from raftlog.machine.atomic.sweeping import LosslessTransaction, SweepingTransaction
 from raftlog.machine.atomic.transaction import ABSENT, Mode, StoredTable, TableType, Transaction
 from raftlog.machine.atomic.value_codec import ValueCodec
-from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.local_failure import LocalFailure, Shortage
 from raftlog.machine.saving.attributes import as_plain_container, fill_container, is_cached
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.tracking.state import tracked_state
@@ -110,7 +110,7 @@ class Store:
 
         Raises:
             TypeError, TableLimitExceeded: a value cannot be stored, so nothing was.
-            LocalFailure: a file has failed, now or earlier.
+            LocalFailure: a file has failed, now or earlier, or a query cannot open a file now.
         """
         limit, self.limit = self.limit, 0
         if self._standing or type(self._standing) is not self._kind:
@@ -118,6 +118,8 @@ class Store:
         attributes = vars(machine)
         # The write barrier answers for live attributes.
         known = len(attributes) if self.has_attributes else sys.maxsize
+        files = self.files
+        files.in_query, files.shortage = mode is _QUERY, ""
         self.transaction = transaction = (SweepingTransaction if mode is _QUERY else self._kind)(mode)
         try:
             result = work(*args)
@@ -136,11 +138,13 @@ class Store:
             if (
                 self.transaction is transaction
             ):  # otherwise this query was abandoned, and another call may be running
-                self.transaction = self._standing
+                self.transaction, files.in_query = self._standing, False
                 while len(attributes) > known:
                     attributes.popitem()
-            if self.files.failure:  # the user's code may have caught the exception
-                raise LocalFailure(self.files.failure)
+            if files.failure:  # the user's code may have caught the exception
+                raise LocalFailure(files.failure)
+            if files.shortage and mode is _QUERY:
+                raise Shortage(files.shortage)
 
     def detached_copy(self) -> Store:
         """Return a store with the last command's encoded attributes and only the tables' sizes. For any thread."""

@@ -151,7 +151,7 @@ def _share(rows: RowsView, files: Iterable[RecordFile]) -> Iterator[SharedFile]:
         try:
             shared = file.share()
         except OSError as error:
-            raise rows.files.fail(error) from error
+            raise rows.files.fail_read(error) from error
         yield shared
 
 

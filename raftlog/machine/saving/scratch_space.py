@@ -6,13 +6,13 @@ Any thread may call these functions.
 """
 
 import os
-import shutil
 import weakref
 from contextlib import suppress
 from hashlib import shake_128
 from pathlib import Path
 from typing import Final, Protocol
 
+from raftlog.util import free_space
 from raftlog.util.fsync import sync_contents
 
 MAX_OVERFLOW_BYTES = 128 << 20
@@ -66,11 +66,6 @@ def _overflow_of(folder: Path | None) -> list[OverflowFile]:
     return [file for file in files if file is not None and _overflow.get(file) == folder is not None]
 
 
-def free_bytes(folder: Path) -> int:
-    """Return the free space of a folder's file system. Raises OSError."""
-    return shutil.disk_usage(folder).free
-
-
 def hold_reserve(folder: Path, size: int) -> None:
     """Set `size` bytes aside, as far as they fit. Even a snapshot that frees space needs some space first."""
     piece = shake_128().digest(_PIECE_BYTES)  # zeros would take no space if the file system compresses
@@ -83,5 +78,5 @@ def hold_reserve(folder: Path, size: int) -> None:
 def release_reserve(folder: Path, needed: int) -> None:
     """Give up the reserve, unless there is space for `needed` bytes and for the overflow."""
     with suppress(OSError):
-        if free_bytes(folder) < needed + overflow_bytes(folder) + _PIECE_BYTES:
+        if free_space.free_bytes(folder) < needed + overflow_bytes(folder) + _PIECE_BYTES:
             (folder / _RESERVE).unlink()

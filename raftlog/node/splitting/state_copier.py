@@ -1,7 +1,6 @@
 """`StateCopier`: makes disposable copies of a parent's state, for a split and for its dry run."""
 
 import asyncio
-import shutil
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -12,6 +11,7 @@ from raftlog.machine.state_kinds import Preparation, traits_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.replica import Replica
 from raftlog.node.snapshots.schedule import SMALL_STATE
+from raftlog.util.free_space import free_bytes
 from raftlog.util.units import format_size
 
 _POLL_SECONDS = 0.005
@@ -54,9 +54,7 @@ class StateCopier:
         if (scratch := replica.context.scratch if copies_on_disk(replica) else None) is not None:
             with suppress(OSError):  # the workspace reports a missing folder
                 is_prepared = preparation is not None and bool(preparation.tables)
-                if not is_prepared and shutil.disk_usage(scratch).free < (
-                    needed := needed_disk_space(replica)
-                ):
+                if not is_prepared and free_bytes(scratch) < (needed := needed_disk_space(replica)):
                     raise LocalFailure(f"copies of the state need {format_size(needed)} of free disk space")
         return Workspace(
             make or replica.applier.class_versions.make, scratch, replica.applier.skipped, preparation

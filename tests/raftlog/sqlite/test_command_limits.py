@@ -88,5 +88,5 @@ def test_an_old_log_replays_with_the_limits_of_its_feature_level(client):
 def test_a_full_disk_is_not_taken_for_the_limit(tmp_path, monkeypatch, written, free, is_limit):
     with (tmp_path / "db-wal").open("wb") as wal:
         wal.truncate(written)
-    monkeypatch.setattr("shutil.disk_usage", lambda path: SimpleNamespace(free=free))
+    monkeypatch.setattr("shutil.disk_usage", lambda path: SimpleNamespace(total=1 << 40, free=free))
     assert CommandLimits(1 << 30, 10, 4096).explain_full(tmp_path / "db") is is_limit

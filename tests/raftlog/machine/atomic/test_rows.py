@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 
 from raftlog import LocalFailure
-from raftlog.machine.atomic import record_index
+from raftlog.machine.atomic import record_file, record_index
 from raftlog.machine.atomic.derived_rows import DerivedRows
 from raftlog.machine.atomic.key_codec import END, FIRST
 from raftlog.machine.atomic.record_file import RecordFile
@@ -226,3 +226,22 @@ def test_rows_outlast_the_folder_from_which_they_were_adopted(tmp_path):
         path.unlink()
     assert list(second.scan(FIRST, END)) == CONTENT
     assert all(Path(file.path).parent.name == "second" for file in second.view().index.files.values())
+
+
+@pytest.mark.parametrize("code", [errno.EMFILE, errno.ENFILE, errno.ENOMEM])
+def test_a_shortage_fails_only_a_view_and_lets_a_write_wait_in_memory(tmp_path, code):
+    files, rows = new_rows(tmp_path, CONTENT)
+    rows.get(b"large")
+    error = OSError(code, os.strerror(code))
+    with (
+        patch("builtins.open", side_effect=error),
+        patch.object(Path, "touch", side_effect=error),
+        patch.object(record_file, "FileIO", side_effect=error),
+    ):
+        rows.put(b"large", bytes(50_000))
+        with pytest.raises(LocalFailure, match="limits on open files"):
+            saved(rows)
+        with pytest.raises(LocalFailure, match="limits on open files"):
+            flat(rows.view().batches())
+    assert not files.failure
+    assert flat(rows.view().batches()) == sorted([*CONTENT, (b"large", bytes(50_000))])

@@ -1,12 +1,14 @@
 """Every way into an atomic class is a transaction."""
 
 import copy
+import errno
 import threading
 from collections import defaultdict, deque
 from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import cached_property
 from typing import Annotated, TypeAliasType, TypeVar
+from unittest.mock import patch
 
 import pytest
 
@@ -24,6 +26,8 @@ from raftlog import (
     query,
 )
 from raftlog.core.versions import COMMANDS_ARE_ATOMIC
+from raftlog.machine.atomic import rows
+from raftlog.machine.atomic.record_file import RecordFile
 from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.division import attributes_marked
 from raftlog.machine.event import EventBuffer
@@ -162,6 +166,37 @@ def test_damage_is_no_result_even_if_the_class_catches_everything():
     assert machine.query(encode_call(Careless.find)).kind is Kind.FAILED
     with pytest.raises(LocalFailure):
         machine.apply(encode_call(Careless.use), Context())
+
+
+def test_a_shortage_fails_only_the_query_and_a_command_waits(monkeypatch):
+    class Careless(WithTable):
+        @query
+        def find(self) -> int:
+            try:
+                return self.names["0"]
+            except BaseException:  # noqa: BLE001
+                return -1
+
+        @command
+        def use(self) -> int:
+            return self.find()
+
+    def read(*arguments, real=RecordFile.read):
+        if failures:
+            raise failures.pop()
+        return real(*arguments)
+
+    monkeypatch.setattr(rows, "_SHORTAGE_PAUSE", 0)
+    machine = Careless()
+    machine.names = dict.fromkeys(map(str, range(200)), 1)
+    machine = copy.copy(machine)
+    failures = [OSError(errno.EMFILE, "Too many open files") for _ in range(4)]
+    with patch.object(RecordFile, "read", read):
+        assert machine.query(encode_call(Careless.find)).kind is Kind.FAILED
+        used = machine.apply(encode_call(Careless.use), Context())
+    assert (used.kind, failures) == (Kind.OK, [])
+    assert machine.query(encode_call(Careless.find)) == used
+    assert machine.find() == 1
 
 
 def test_a_dataclass_may_be_atomic():
