@@ -29,7 +29,7 @@ class StreamGenerators(grpc.aio.ServerInterceptor):
 
         async def generator(requests: Any, context: Any) -> AsyncIterator[bytes]:
             await behaviour(requests, context)
-            for response in ():  # the handler has written its responses itself
+            for response in list[bytes]():  # the handler has written its responses itself
                 yield response
 
         return handler._replace(**{kind: generator})
