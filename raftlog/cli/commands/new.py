@@ -46,11 +46,13 @@ def command(invocation: Invocation, folder: Path) -> None:
     With `.` as NAME, the project is named after the working directory. No file is overwritten.
     """
     package = _package_name(folder.resolve().name)
+    source, install = _installation()
     values = {
         "package": package,
         "distribution": package.replace("_", "-"),
         "version": __version__,
-        "sources": _uv_sources(),
+        "source": source,
+        "install": install,
     }
     templates = resources.files("raftlog.cli") / "template"
     texts = {
@@ -72,7 +74,7 @@ def command(invocation: Invocation, folder: Path) -> None:
     program = typed_command()
     steps = [] if folder.resolve() == Path.cwd() else [f"cd {shlex.quote(str(folder))}"]
     steps += [
-        "pip install -e . pytest     # or begin each command with `uv run`",
+        install,
         "pytest",
         f"{program} cluster --reload    # and in another terminal: {program} call put tea 3",
     ]
@@ -98,13 +100,41 @@ def _package_name(name: str) -> str:
     return package
 
 
-def _uv_sources() -> str:
-    """Return the table that tells uv where this raftlog came from, if that was a file or folder and no index."""
+def _origin() -> tuple[dict[str, str | bool], list[str]] | None:
+    """Return where this raftlog came from, as a source for uv and as arguments of pip, or None if that is unknown."""
     with suppress(metadata.PackageNotFoundError, ValueError, KeyError):
         origin = json.loads(metadata.distribution("raftlog").read_text("direct_url.json") or "")
-        url = urlsplit(origin["url"])
-        if url.scheme == "file" and (path := Path(url2pathname(url.path))).exists():
-            editable = ", editable = true" * origin.get("dir_info", {}).get("editable", False)
-            quoted = json.dumps(str(path), ensure_ascii=False)
-            return f"\n[tool.uv.sources]\nraftlog = {{ path = {quoted}{editable} }}\n"
-    return ""
+        url, subdirectory = origin["url"], origin.get("subdirectory", "")
+        inside, fragment = (
+            ({"subdirectory": subdirectory}, f"#subdirectory={subdirectory}") if subdirectory else ({}, "")
+        )
+        if (vcs := origin.get("vcs_info")) is not None:
+            if vcs["vcs"] != "git":
+                return None
+            commit = vcs["commit_id"]
+            return {"git": url, "rev": commit, **inside}, [f"git+{url}@{commit}{fragment}"]
+        if (parts := urlsplit(url)).scheme != "file":
+            return {"url": url, **inside}, [url + fragment]
+        if (path := Path(url2pathname(parts.path), subdirectory)).exists():
+            if origin.get("dir_info", {}).get("editable", False):
+                return {"path": str(path), "editable": True}, ["-e", str(path)]
+            return {"path": str(path)}, [str(path)]
+    return None
+
+
+def _installation() -> tuple[str, str]:
+    """Return raftlog's line in `[tool.uv.sources]`, and the command that installs the project.
+
+    raftlog is on no index, where anybody could publish a package of that name. Neither uv nor pip may look there.
+    """
+    if (origin := _origin()) is None:
+        return (
+            f'raftlog = {{ path = "raftlog-{__version__}-py3-none-any.whl" }} # put the wheel here, or name a checkout',
+            "pip install --no-deps -e . && pip install pytest    # in the environment that has raftlog",
+        )
+    source, arguments = origin
+    fields = ", ".join(f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in source.items())
+    return (
+        f"raftlog = {{ {fields} }}",
+        f"pip install {shlex.join(arguments)} -e . pytest    # or begin each command with `uv run`",
+    )

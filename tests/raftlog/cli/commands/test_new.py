@@ -7,6 +7,7 @@ import tomllib
 
 import pytest
 
+from raftlog import __version__
 from raftlog.client.discovery import TEST_FOLDERS_VARIABLE
 from tests.support.developer import Developer
 from tests.support.processes import TIMEOUT, program_output, raftlog, run_program, succeed
@@ -20,6 +21,34 @@ def test_the_name_becomes_a_package(tmp_path):
         "my-shop-2",
         {"machine": written["machine"]},
     )
+
+
+@pytest.mark.parametrize(
+    "origin, source, words",
+    [
+        (
+            {"url": "https://git.invalid/r.git", "vcs_info": {"vcs": "git", "commit_id": "abc"}},
+            {"git": "https://git.invalid/r.git", "rev": "abc"},
+            "git+https://git.invalid/r.git@abc",
+        ),
+        ({"url": "https://a.invalid/r.whl"}, {"url": "https://a.invalid/r.whl"}, "https://a.invalid/r.whl"),
+        ({"url": "file:///", "dir_info": {"editable": True}}, {"path": "/", "editable": True}, "-e /"),
+        ({"url": "file:///deleted/r.whl"}, {"path": f"raftlog-{__version__}-py3-none-any.whl"}, "--no-deps"),
+        (None, {"path": f"raftlog-{__version__}-py3-none-any.whl"}, "--no-deps"),
+    ],
+)
+def test_no_installer_asks_an_index_for_raftlog(tmp_path, monkeypatch, origin, source, words):
+    (info := tmp_path / "site/raftlog-1.dist-info").mkdir(parents=True)
+    (info / "METADATA").write_text("Name: raftlog\nVersion: 1\n")
+    if origin is not None:
+        (info / "direct_url.json").write_text(json.dumps(origin))
+    monkeypatch.syspath_prepend(info.parent)
+    output = succeed("new", folder := tmp_path / "shop")
+    assert tomllib.loads((folder / "pyproject.toml").read_text())["tool"]["uv"]["sources"] == {
+        "raftlog": source
+    }
+    for text in (output, (folder / "README.md").read_text()):
+        assert f"pip install {words} -e ." in text
 
 
 @pytest.mark.parametrize("name", ["2shop", "lädchen", "json", "class", "raftlog", "tests", "msgspec"])
