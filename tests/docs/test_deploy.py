@@ -54,6 +54,11 @@ def test_a_pod_has_started_once_the_next_pod_of_an_update_may_stop(pod: str, ask
     assert (done.returncode, done.stdout) == ((1, f"may-stop {asked}\n") if asked else (0, ""))
 
 
+def test_a_hung_pod_restarts_within_two_minutes() -> None:
+    probe = stateful_set()[1]["livenessProbe"]
+    assert probe["periodSeconds"] * probe["failureThreshold"] + probe["terminationGracePeriodSeconds"] <= 120
+
+
 def test_the_hook_of_a_pod_leaves_five_minutes_for_the_snapshot() -> None:
     pods, container = stateful_set()
     wait = re.search(r"--wait (\d+)s$", container["lifecycle"]["preStop"]["exec"]["command"][-1])
