@@ -48,6 +48,7 @@ from raftlog.util import hash_seed
 from raftlog.util.clock import SystemClock, keep_time_running, monotonic_seconds
 from raftlog.util.event_loop import require_asyncio
 from raftlog.util.first_run import OUTPUT_FILE, OUTPUT_VARIABLE
+from raftlog.util.private_files import make_private
 from raftlog.util.units import Duration, to_seconds
 from raftlog.util.waiting import QUIET_SECONDS, WaitReporter
 from raftlog.util.worker import refuse_if_importing
@@ -178,6 +179,9 @@ class LocalCluster:
             if reason := why_not_importable(MachineFlag.parse(flag).spec):
                 raise ClusterFailed(reason)
         cluster_file = self._load_cluster_file()
+        for path in self.directory.iterdir():  # also the logs, and the directories of removed nodes
+            if _NODE_FILE.fullmatch(path.name):
+                make_private(path)
         if (warning := copy_warning(self.directory)) is None:
             record_location(self.directory)
         else:

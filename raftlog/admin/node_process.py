@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import IO, Protocol, TypeAlias
 
 from raftlog.client.cluster_file import NodeEntry
+from raftlog.util.private_files import private_opener
 
 _ERROR_PREFIX = "raftlog: "
 """The prefix of every error message of the `raftlog` command."""
@@ -154,7 +155,7 @@ class NodeProcess:
 
 def launch(arguments: Sequence[str], log: Path, variables: Mapping[str, str]) -> subprocess.Popen[bytes]:
     """Start `raftlog` in a new interpreter. With `variables` bound, this is the usual `Launch`."""
-    with log.open("ab") as output:
+    with open(log, "ab", opener=private_opener) as output:
         return start_module("raftlog", arguments, variables, output.fileno(), output.fileno())
 
 

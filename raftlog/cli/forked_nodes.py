@@ -20,6 +20,7 @@ from raftlog.admin.local_cluster import LocalCluster
 from raftlog.admin.node_process import Process, module_command, node_environment
 from raftlog.util import hash_seed
 from raftlog.util.fork_safety import is_grpc_running
+from raftlog.util.private_files import private_opener
 from raftlog.util.worker.process import read_frame, write_frame
 
 
@@ -103,7 +104,7 @@ def _become_node(requests: int, others: Sequence[int]) -> NoReturn:
             start = read_frame(stream, _Start)
         if start is not None:
             arguments, log, environment = start
-            with open(log, "ab") as file:
+            with open(log, "ab", opener=private_opener) as file:
                 os.dup2(file.fileno(), 1)
                 os.dup2(file.fileno(), 2)
             os.environ.clear()

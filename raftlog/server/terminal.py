@@ -29,6 +29,7 @@ from raftlog.util.first_run import (
     redirect_breakpoints,
     show,
 )
+from raftlog.util.private_files import private_opener
 
 
 class _Terminal(NamedTuple):
@@ -100,7 +101,7 @@ class _ShownStream(io.TextIOWrapper):
 
 def _append(path: str, text: str) -> None:
     # An error would change the command's result on this node only.
-    with suppress(OSError), open(path, "ab") as file:
+    with suppress(OSError), open(path, "ab", opener=private_opener) as file:
         file.write(text.encode(errors="backslashreplace"))
 
 

@@ -12,6 +12,7 @@ from typing import Any, Protocol
 
 from raftlog.storage.disk import DiskError
 from raftlog.util.fsync import sync_contents, sync_path
+from raftlog.util.private_files import FILE_MODE, FOLDER_MODE
 from raftlog.util.stray_files import list_folder
 
 
@@ -105,9 +106,9 @@ class LocalJournal:
         self._finished, self._number, self._descriptor = [], -1, -1
 
     def _open(self, number: int) -> None:
-        self._folder.mkdir(exist_ok=True)
+        self._folder.mkdir(FOLDER_MODE, exist_ok=True)
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
-        descriptor = os.open(self._path(number), flags, 0o644)
+        descriptor = os.open(self._path(number), flags, FILE_MODE)
         if self._descriptor >= 0:
             self._finished.append(self._descriptor)
         self._number, self._descriptor, self._has_new_name = number, descriptor, True

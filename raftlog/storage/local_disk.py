@@ -22,8 +22,10 @@ from raftlog.storage.disk import DiskError, DiskFull, NoMoreFiles
 from raftlog.storage.errors import StorageRefused
 from raftlog.storage.journal import LocalJournal
 from raftlog.util.fsync import sync_contents, sync_file, sync_path
+from raftlog.util.private_files import FILE_MODE, FOLDER_MODE, make_private, private_opener
 from raftlog.util.stray_files import is_stray
 
+IDENTITY: Final = "identity"
 LOCK: Final = "lock"
 RESULTS: Final = "results"
 
@@ -172,7 +174,7 @@ class LocalDisk:
     def _allocate(self, name: str, size: int, *, fill: bool) -> None:
         path = self.directory / name
         try:
-            descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o644)
+            descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, FILE_MODE)
         except OSError as error:
             raise _disk_error(error, "create", name) from error
         try:
@@ -207,12 +209,13 @@ class LocalDisk:
             raise _disk_error(error, "link", name) from error
         except OSError:  # a different file system, no support for hard links, or too many links
             return False
+        make_private(self.directory / name)
         return True
 
     def _create(self, name: str, source: BinaryIO) -> None:
         path = self.directory / name
         try:
-            with path.open("xb", buffering=0) as file:
+            with open(path, "xb", buffering=0, opener=private_opener) as file:
                 offset = 0
                 while piece := source.read(len(_ZEROS)):
                     offset = _write_all(file.fileno(), [piece], offset)
@@ -380,7 +383,7 @@ def _lock(directory: Path, *, read_only: bool) -> int | None:
         elif not path.exists():
             return None
         descriptor = os.open(
-            path, (os.O_RDONLY if read_only else os.O_RDWR | os.O_CREAT) | os.O_CLOEXEC, 0o644
+            path, (os.O_RDONLY if read_only else os.O_RDWR | os.O_CREAT) | os.O_CLOEXEC, FILE_MODE
         )
     except OSError as error:
         raise StorageRefused(f"the directory {directory} cannot be used: {error.strerror}") from error
@@ -396,6 +399,9 @@ def _lock(directory: Path, *, read_only: bool) -> int | None:
     if not read_only:
         os.ftruncate(descriptor, 0)
         os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
+        # Earlier releases and copies leave files readable. A directory that was named by mistake must not change.
+        if (directory / IDENTITY).exists():
+            make_private(directory)
     return descriptor
 
 
@@ -419,9 +425,9 @@ def locking_process(directory: Path) -> int | None:
 
 
 def make_directory(directory: Path) -> None:
-    """Create a directory and its parents durably, so that a crash cannot lose the files synced in it."""
+    """Create a private directory and its parents durably, so that a crash cannot lose the files synced in it."""
     missing = [path for path in (directory, *directory.parents) if not path.exists()]
-    directory.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(FOLDER_MODE, parents=True, exist_ok=True)
     for created in missing:
         sync_directory(created.parent)
 

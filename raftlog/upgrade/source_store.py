@@ -23,7 +23,6 @@ from importlib import import_module
 from importlib.machinery import ModuleSpec
 from itertools import chain
 from pathlib import Path
-from stat import S_IROTH, S_IXOTH
 
 import msgspec
 
@@ -44,6 +43,7 @@ from raftlog.machine.code.sources import (
 )
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.fsync import sync_file, write_in_steps
+from raftlog.util.private_files import FILE_MODE, FOLDER_MODE
 from raftlog.util.stray_files import list_folder
 from raftlog.util.worker import importing_machine
 
@@ -175,7 +175,6 @@ class SourceStore:
             OSError: the sources cannot be written.
         """
         self._update(has_run=False)
-        _restrict_copies(self._folder)
 
     def store(self) -> None:
         """Store the current class's sources, mark the class as last run, and remove the oldest classes.
@@ -187,7 +186,7 @@ class SourceStore:
             return
         target = self._folder / self.name
         self._update(has_run=True)
-        (target / _LAST_RUN).touch(self._mode & 0o666)
+        (target / _LAST_RUN).touch(FILE_MODE)
         os.utime(target)  # for earlier releases
         have_run = _by_age(self._folder)
         only_offered = [folder for folder in _stored_classes(self._folder) if folder not in have_run]
@@ -215,11 +214,11 @@ class SourceStore:
         is_intact = old is not None and (has_run or _is_intact(target, old))
         if not self.name or (index == old and is_intact):
             return
-        mode, unfinished = self._mode, self._folder / _UNFINISHED
+        unfinished = self._folder / _UNFINISHED
         shutil.rmtree(unfinished, ignore_errors=True)
-        self._folder.mkdir(mode=mode, exist_ok=True)
-        unfinished.mkdir(mode=mode)
-        _write_file(unfinished / _INDEX, msgspec.json.format(msgspec.json.encode(index)), mode)
+        self._folder.mkdir(FOLDER_MODE, exist_ok=True)
+        unfinished.mkdir(FOLDER_MODE)
+        _write_file(unfinished / _INDEX, msgspec.json.format(msgspec.json.encode(index)))
         if is_intact:
             (unfinished / _INDEX).replace(target / _INDEX)
             unfinished.rmdir()
@@ -227,33 +226,10 @@ class SourceStore:
             return
         for source in self._sources:
             content = source.text.encode(errors="surrogatepass")
-            _write_file(unfinished / f"{source.name}.py", content, mode & _allowed_mode(source.file))
+            _write_file(unfinished / f"{source.name}.py", content)
         shutil.rmtree(target, ignore_errors=True)
         unfinished.rename(target)
         _sync_folders(target, self._folder, self._folder.parent)
-
-    @property
-    def _mode(self) -> int:
-        return self._folder.parent.stat().st_mode & 0o777
-
-
-def _allowed_mode(original: str) -> int:
-    """Return the permissions that a copy of a source file may have. The copy may belong to another group."""
-    with suppress(OSError):
-        path = Path(original).resolve()
-        if path.stat().st_mode & S_IROTH and all(each.stat().st_mode & S_IXOTH for each in path.parents):
-            return 0o666
-    return 0o600
-
-
-def _restrict_copies(parent: Path) -> None:
-    """Make the stored modules as private as their originals are now. Releases before 0.6.0 ignored those modes."""
-    with suppress(OSError):
-        for folder in _stored_classes(parent):
-            for module in index.modules if (index := _read_index(folder)) else ():
-                with suppress(OSError):
-                    file = folder / f"{module.name}.py"
-                    file.chmod(file.stat().st_mode & _allowed_mode(module.file))
 
 
 def _read_index(folder: Path) -> StoredClass | None:
@@ -300,12 +276,12 @@ def find_stored_code(directory: Path, group: GroupId, code: Code) -> tuple[Path,
 
 def store_dropped(directory: Path, group: GroupId, index: Index, attributes: Iterable[bytes]) -> Path:
     """Store the attributes from before a switch, remove the oldest such files, and return the file. Raises OSError."""
-    folder, mode = _folder_of(directory, group), directory.stat().st_mode & 0o777
-    folder.mkdir(mode=mode, exist_ok=True)
+    folder = _folder_of(directory, group)
+    folder.mkdir(FOLDER_MODE, exist_ok=True)
     file = folder / f"dropped-{index:012}.msgpack"
     file.unlink(missing_ok=True)
     try:
-        _write_file(file, attributes, mode)
+        _write_file(file, attributes)
     except BaseException:
         file.unlink(missing_ok=True)
         raise
@@ -379,9 +355,9 @@ def remove_ended_code(directory: Path, listed: GroupList, node: NodeId) -> None:
                 shutil.rmtree(folder, ignore_errors=True)
 
 
-def _write_file(file: Path, content: bytes | Iterable[bytes], mode: int) -> None:
-    """Create and sync a file with the permissions of the data directory, less the execute bits."""
-    descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode & 0o666)
+def _write_file(file: Path, content: bytes | Iterable[bytes]) -> None:
+    """Create and sync a private file."""
+    descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, FILE_MODE)
     with open(descriptor, "wb") as target:
         for piece in [content] if isinstance(content, bytes) else content:
             write_in_steps(target, piece, _UNSYNCED_BYTES)

@@ -3,6 +3,7 @@
 - `clock`, `timestamps`, `units`: the system clocks; parsing and formatting of times, durations and sizes.
 - `text`, `file_watcher`, `fsync`: reading text files, detecting file changes, durable syncs.
 - `free_space`: the free space of a file system, which may be unknown.
+- `private_files`: the permissions of files that hold data.
 - `stray_files`: folder listings without the files that other programs leave behind.
 - `event_loop`, `native_threads`, `worker`: asyncio helpers, OS threads under gevent, worker processes.
 - `fork_safety`: the processes that cannot use gRPC, such as forks of a process that does.

@@ -4,6 +4,7 @@
 """
 
 import base64
+import os
 import re
 import shlex
 import sqlite3
@@ -313,7 +314,7 @@ class Shell:
                         click.echo(printable(line) if sys.stdout.isatty() else line)
                 case [".backup", file]:
                     content = self._reader.call(Sql.file)
-                    with open(file, "xb") as target:
+                    with open(file, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as target:
                         target.write(content)
                     size = len(content)
                     self._summarize({"file": file, "bytes": size}, f"wrote {size:,} bytes")

@@ -209,7 +209,7 @@ class _File:
         """The handle that snapshots hold, or None. A shared file is never written again."""
         try:
             if content is None:
-                os.close(os.open(self._path, os.O_CREAT | os.O_EXCL, 0o644))
+                os.close(os.open(self._path, os.O_CREAT | os.O_EXCL, 0o600))
             else:
                 content.place(self._path)
                 self.share(len(content), content.checksum)

@@ -49,7 +49,7 @@ class BackupFolder:
         """
         assert keep > 0, "the newest backup always stays"
         try:
-            folder.mkdir(parents=True, exist_ok=True)
+            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             raise CannotWrite(f"{folder} cannot be made: {error.strerror}") from error
         self._folder = folder

@@ -34,6 +34,7 @@ from raftlog.storage.local_disk import sync_directory
 from raftlog.storage.snapshots import Manifest, SnapshotId
 from raftlog.util.clock import Clock
 from raftlog.util.fsync import sync_file
+from raftlog.util.private_files import private_opener
 
 _FIRST = EntryId(1, 1)
 _MAGIC = b"SQLite format 3\0"
@@ -175,7 +176,8 @@ def _new_file(file: Path) -> Iterator[BinaryIO]:
     try:
         if file.exists():
             raise CannotWrite(f"{file} exists: give another name")
-        with temporary.open("wb") as target:
+        temporary.unlink(missing_ok=True)  # a leftover would keep its permissions
+        with open(temporary, "xb", opener=private_opener) as target:
             yield target
             target.flush()
             sync_file(target.fileno())

@@ -14,6 +14,7 @@ from urllib.parse import unquote, urlsplit
 from raftlog.archive.errors import ArchiveError, FileMissing, StoreFailed
 from raftlog.storage.local_disk import sync_directory
 from raftlog.util.fsync import sync_file
+from raftlog.util.private_files import private_opener
 from raftlog.util.stray_files import is_stray
 
 _UNFINISHED = ".unfinished-"
@@ -111,7 +112,7 @@ class DirectoryStore:
                 self._directory.stat()
             _make_folder(file.parent)
             try:
-                with open(temporary, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as target:
+                with open(temporary, "xb", opener=private_opener) as target:
                     target.write(content)
                     target.flush()
                     sync_file(target.fileno())

@@ -39,6 +39,7 @@ from raftlog.core.ids import ClusterId, Micros
 from raftlog.core.topology import machine_name_in
 from raftlog.util.clock import SystemClock
 from raftlog.util.fsync import sync_file
+from raftlog.util.private_files import private_opener
 from raftlog.util.timestamps import Day, time_in_words, time_text
 from raftlog.util.units import format_size
 
@@ -515,7 +516,7 @@ def key_command(invocation: Invocation, file: Path) -> None:
     earlier moments. Checksums reveal damage without the secret key, but only --key detects deliberate changes.
     """
     secret, public = new_key()
-    with open(file, "x", encoding="ascii", opener=lambda path, flags: os.open(path, flags, 0o600)) as target:
+    with open(file, "x", encoding="ascii", opener=private_opener) as target:
         target.write(f"# public key: {public}\n{secret}\n")
         target.flush()
         sync_file(target.fileno())

@@ -32,6 +32,7 @@ from raftlog.server.machine_loader import (
 from raftlog.upgrade.schema import Schema, schema_of
 from raftlog.util import hash_seed
 from raftlog.util.first_run import first_run
+from raftlog.util.private_files import private_opener
 from raftlog.util.tracebacks import traceback_lines
 from raftlog.util.worker.process import read_frame, write_frame
 
@@ -152,7 +153,7 @@ def main() -> None:
         if (serve := read_frame(requests, Serve)) is None:
             return
         listeners = socket.recv_fds(channel, 1, 1)[1]
-    with open(serve.log, "ab") as log:
+    with open(serve.log, "ab", opener=private_opener) as log:
         os.dup2(log.fileno(), 1)
         os.dup2(log.fileno(), 2)
     for descriptor in listeners:

@@ -211,7 +211,7 @@ class RecordFile:
     def _create(self, make: Callable[[Path], None]) -> None:
         """Let `make` create the file under an unused name."""
         assert self._folder is not None, "a file in memory has no name"
-        self._folder.mkdir(exist_ok=True)  # its name invites cleanup jobs
+        self._folder.mkdir(mode=0o700, exist_ok=True)  # its name invites cleanup jobs
         while not self.path:
             path = self._folder / f"{next(_numbers)}{SUFFIX}"
             with suppress(FileExistsError):

@@ -81,7 +81,7 @@ def keep_temporary_files_in(folder: Path, connection: sqlite3.Connection) -> Non
 
 def new_file(folder: Path) -> Path:
     """Create an empty file with a unique name in `folder`."""
-    folder.mkdir(exist_ok=True)  # its name invites cleanup jobs
+    folder.mkdir(mode=0o700, exist_ok=True)  # its name invites cleanup jobs
     descriptor, name = tempfile.mkstemp(suffix=".db", dir=folder)
     os.close(descriptor)
     return Path(name)

@@ -17,14 +17,14 @@ from raftlog.storage.atomic_write import TEMPORARY, write_file
 from raftlog.storage.disk import SECTOR, Disk, DiskFull
 from raftlog.storage.errors import DAMAGE_ADVICE, Damage, LogDamaged, StorageRefused
 from raftlog.storage.failpoints import at_step, with_failpoints
-from raftlog.storage.local_disk import LOCK
+from raftlog.storage.local_disk import IDENTITY, LOCK
 from raftlog.storage.segments.format import FORMAT, segment_name, segment_sequence
 from raftlog.storage.segments.segment import read_header, remove_unfinished, segment_sequences
 from raftlog.util.clock import Clock
 from raftlog.util.failpoints import INERT, Failpoints
 from raftlog.util.stray_files import list_folder
 
-FILE = "identity"
+FILE = IDENTITY
 RESTORING = "restoring"
 """The name of the marker file that exists while a restore is incomplete (see `restored`)."""
 INTERRUPTED_RESTORE = (

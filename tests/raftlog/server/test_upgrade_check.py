@@ -2,7 +2,6 @@
 
 import asyncio
 import importlib
-import inspect
 import os
 import shutil
 import sys
@@ -553,25 +552,16 @@ async def test_sources_that_cannot_be_stored_show(
 
 
 @pytest.mark.medium
-async def test_the_sources_are_as_private_as_the_directory(shop: Edit, tmp_path: Path) -> None:
-    data = tmp_path / "n1"
-    data.mkdir(mode=0o700)
+async def test_the_data_directory_is_private(shop: Edit, tmp_path: Path) -> None:
+    (data := tmp_path / "n1").mkdir()
+    data.chmod(0o755)
     await sell(data, shop())
-    found = list((data / "code").rglob("*"))
-    assert len(found) == 4
-    assert not [each for each in (data / "code", *found) if each.stat().st_mode & 0o077]
-
-
-@pytest.mark.medium
-async def test_the_sources_are_as_private_as_their_originals(shop: Edit, tmp_path: Path) -> None:
-    (data := tmp_path / "n1").mkdir(mode=0o755)
-    machine = shop().Shop
-    Path(inspect.getfile(machine)).chmod(0o600)
-    for _ in range(2):
-        SourceStore(data, machine).offer()
-        [copy] = data.glob("code/*/*.py")
-        assert copy.stat().st_mode & 0o777 == 0o600
-        copy.chmod(0o644)  # as 0.5.0 has left it
+    assert len(list((data / "code").rglob("*"))) == 4
+    assert not [each for each in data.rglob("*") if each.stat().st_mode & 0o077]
+    for each in data.rglob("*"):
+        each.chmod(0o755 if each.is_dir() else 0o644)  # as 0.6.0 has left them
+    await sell(data, shop())
+    assert not [each for each in (data, *data.rglob("*")) if each.stat().st_mode & 0o077]
 
 
 @pytest.mark.medium
