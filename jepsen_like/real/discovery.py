@@ -33,7 +33,7 @@ def announce(cluster: RaftCluster | None) -> None:
         if os.environ.get(TEST_CLUSTER_VARIABLE) == _last_announced:  # a user's own value stays
             del os.environ[TEST_CLUSTER_VARIABLE]
         return
-    tls = None
+    tls = {}
     if cluster._cluster.credentials is not None:
         files = cluster.tls()
         tls = {"ca": str(files.ca), "cert": str(files.cert), "key": str(files.key)}

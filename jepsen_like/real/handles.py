@@ -299,7 +299,7 @@ class Endpoints:
         )
 
     def _client_options(self, options: dict[str, Any]) -> dict[str, Any]:
-        return options if self._cluster.credentials is None else {"tls": self.tls()} | options
+        return {"tls": False if self._cluster.credentials is None else self.tls()} | options
 
     def _routed(self, addresses: Sequence[str]) -> tuple[str, ...]:
         return tuple(self._routes.get(address, address) for address in addresses if address)

@@ -6,7 +6,7 @@ The `raftlog` commands, joining nodes, archivers and the console send all their 
 import asyncio
 from collections.abc import Iterable, Sequence
 from types import TracebackType
-from typing import Self
+from typing import Literal, Self
 
 from raftlog.admin import methods
 from raftlog.admin.address_book import AddressBook
@@ -36,7 +36,7 @@ from raftlog.core.membership_change import Change
 from raftlog.core.placement import PlacementChange
 from raftlog.node.placement.status import PlacementStatus
 from raftlog.transport.peer.bulk import ManifestWanted, PieceWanted
-from raftlog.transport.tls import BadTlsFiles, TlsFiles
+from raftlog.transport.tls import BadTlsFiles, TlsFiles, client_tls
 from raftlog.util.event_loop import require_asyncio, ungrouped
 
 __all__ = ["Absent", "Forbidden", "Operator", "Refused", "Unreachable"]
@@ -57,9 +57,11 @@ class Operator:
             print(status.name, status.serving)
     """
 
-    def __init__(self, tls: TlsFiles | None = None, *, port: AdminPort | None = None) -> None:
-        """Reach the nodes over gRPC with the credentials `tls`, or else through `port`, which the operator closes."""
-        self._port = GrpcAdminPort(tls) if port is None else port
+    def __init__(
+        self, tls: TlsFiles | Literal[False] | None = None, *, port: AdminPort | None = None
+    ) -> None:
+        """Reach the nodes over gRPC with `tls`, as `Client` does, or else through `port`, which the operator closes."""
+        self._port = GrpcAdminPort(client_tls(tls)) if port is None else port
         self._addresses = AddressBook(
             lambda dialed, timeout: self._send(dialed, methods.STATUS, methods.NoArguments(), timeout)
         )

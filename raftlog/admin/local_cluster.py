@@ -166,7 +166,7 @@ class LocalCluster:
         self._wiped: Sequence[str] = ()
         self._restarts = False
         """Whether nodes that exit unexpectedly are restarted."""
-        self._operator = Operator()
+        self._operator = Operator(tls=False)
         self._stack = AsyncExitStack()
 
     # -- start and stop

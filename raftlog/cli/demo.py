@@ -137,7 +137,10 @@ class _WritePhase:
     async def run(self, callers: int) -> None:
         """Write every key from `callers` concurrent tasks, with one failover halfway."""
         put, began = _method("put"), time.monotonic()
-        async with Client(self._cluster.addresses, deadline=30.0) as client, asyncio.TaskGroup() as tasks:
+        async with (
+            Client(self._cluster.addresses, tls=False, deadline=30.0) as client,
+            asyncio.TaskGroup() as tasks,
+        ):
             tasks.create_task(self._fail_over())
             rest = iter(self._values.items())
             async with asyncio.TaskGroup() as calls:
@@ -200,7 +203,10 @@ async def _read_keys(
             read_values[key] = None if value is None else value.value
             on_progress(len(read_values))
 
-    async with Client([address], deadline=30.0, follow=False) as client, asyncio.TaskGroup() as tasks:
+    async with (
+        Client([address], tls=False, deadline=30.0, follow=False) as client,
+        asyncio.TaskGroup() as tasks,
+    ):
         for _ in range(callers):
             tasks.create_task(call(client))
     return read_values

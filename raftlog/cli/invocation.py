@@ -107,7 +107,7 @@ class Invocation:
         with (
             reporting_delays(),
             BlockingClient(
-                self.addresses(), tls=self.tls(), deadline=self.timeout, session_ttl=session_ttl
+                self.addresses(), tls=self.tls() or False, deadline=self.timeout, session_ttl=session_ttl
             ) as client,
         ):
             # Fast path: most clusters have one state machine, and one local read confirms its class.
@@ -189,7 +189,7 @@ class Invocation:
         from raftlog.cli.terminal import print_note
         from raftlog.client import BlockingClient
 
-        with BlockingClient(self.addresses(), tls=self.tls(), deadline=self.timeout) as client:
+        with BlockingClient(self.addresses(), tls=self.tls() or False, deadline=self.timeout) as client:
             chosen = choose_machine(client, self.machine, home.name)
 
         async def attach(operator: "Operator", addresses: list[str]) -> str:
@@ -269,7 +269,7 @@ class Invocation:
         addresses, tls = self.addresses(), self.tls()
 
         async def connected() -> T:
-            async with Operator(tls) as operator:
+            async with Operator(tls or False) as operator:
                 return await work(operator, addresses)
 
         with reporting_wait(waiting):

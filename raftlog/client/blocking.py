@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from random import Random
 from types import TracebackType
-from typing import Any, NoReturn, ParamSpec, Protocol, Self, TypeVar, cast, overload
+from typing import Any, Literal, NoReturn, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
 from raftlog.client.address_picker import checked_target
 from raftlog.client.client import Client
@@ -193,7 +193,7 @@ class BlockingClient(BlockingCalls):
         self,
         addresses: Sequence[str] | Path | None = None,
         *,
-        tls: TlsFiles | None = None,
+        tls: TlsFiles | Literal[False] | None = None,
         dialer: Dialer | Callable[[], Dialer] | None = None,
         random: Random | None = None,
         deadline: Duration = 10.0,

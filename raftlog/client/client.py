@@ -6,7 +6,6 @@ subscriptions. A call passes from `Calls` through the `Router` to the `Engine` o
 
 import asyncio
 import inspect
-import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -15,7 +14,7 @@ from itertools import count
 from pathlib import Path
 from random import Random
 from types import TracebackType
-from typing import Any, ParamSpec, Self, TypeVar, overload
+from typing import Any, Literal, ParamSpec, Self, TypeVar, overload
 from weakref import WeakValueDictionary
 
 from raftlog.client.address_picker import checked_addresses, checked_target
@@ -43,9 +42,8 @@ from raftlog.transport.address import check_ports
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.frames import Routing
 from raftlog.transport.client.link import AddressChecker, Dialer, Link, LinkBroken
-from raftlog.transport.client.optional_tls import OptionalTlsDialer
 from raftlog.transport.client.relay import RelayDialer
-from raftlog.transport.tls import CA_VARIABLE, TlsFiles
+from raftlog.transport.tls import TlsFiles, client_tls
 from raftlog.util.clock import SystemClock, keep_time_running
 from raftlog.util.event_loop import USE_BLOCKING_CLIENT, require_asyncio
 from raftlog.util.fork_safety import check_same_process, fork_count, forks, grpc_works
@@ -100,7 +98,7 @@ class Client(Calls):
         self,
         addresses: Sequence[str] | Path | None = None,
         *,
-        tls: TlsFiles | None = None,
+        tls: TlsFiles | Literal[False] | None = None,
         dialer: Dialer | None = None,
         random: Random | None = None,
         deadline: Duration = 10.0,
@@ -123,7 +121,8 @@ class Client(Calls):
                 `RAFTLOG_NODES` that a test or fixture has set. A test's subprocesses find theirs in
                 `RAFTLOG_TEST_CLUSTER`.
             tls: the CA to trust, and the certificate or token to present. New connections pick up changed files.
-                With None, the client tries plaintext, and if that fails `TlsFiles.from_environment()`.
+                With None, the client uses `TlsFiles.from_environment()` if any of its variables is set, except for a
+                local cluster's directory and a test's cluster. False ignores the variables, and sends plaintext.
             dialer: a replacement for the default gRPC dialer. It has its own TLS settings, and the caller closes it.
             random: the source of randomness for jitter and for the choice of the first node.
             deadline: the timeout of each call, as a `timedelta`. A bare number counts seconds, as in `session_ttl`.
@@ -159,7 +158,7 @@ class Client(Calls):
             raise ValueError(f"session_ttl is {session_ttl:g} s: a session is kept for 1 to 86,400 s")
         self._target = None if addresses is None else checked_target(addresses)
         self._addresses = self._target if isinstance(self._target, tuple) else ()
-        if tls is not None and dialer is not None:
+        if tls and dialer is not None:
             raise ValueError(
                 "tls has no effect with a custom dialer: give it to the dialer, or give no dialer"
             )
@@ -214,15 +213,16 @@ class Client(Calls):
         target, tls = self._target, self._tls
         if target is None:
             found = find_cluster()
-            target, tls = (
-                Path(found.target) if found.is_directory else checked_target(found.target),
-                tls or found.tls_files(),
-            )
+            target = Path(found.target) if found.is_directory else checked_target(found.target)
+            if tls is None and found.tls is not None:
+                tls = found.tls_files() or False
+        if tls is None and isinstance(target, Path):
+            tls = False  # a local cluster listens on loopback, and has no TLS
         self._addresses = checked_addresses(target)
         self._check_addresses()
         self._forks_at_open = fork_count()
         if self._dialer is None or self._dialer is self._own_dialer:
-            self._dialer = self._own_dialer = _default_dialer(tls, is_local=isinstance(target, Path))
+            self._dialer = self._own_dialer = _default_dialer(client_tls(tls))
         self._loop = asyncio.get_running_loop()
         self._tasks = await asyncio.TaskGroup().__aenter__()
         self._router = Router(self._addresses, self._dialer, self._random, self._options, self._tasks)
@@ -537,15 +537,9 @@ def reflected_for(client: Client, method: Call | None = None, body: bytes = b"")
     return 0 if engine is None else engine.reflected
 
 
-def _default_dialer(tls: TlsFiles | None, *, is_local: bool) -> Dialer:
+def _default_dialer(tls: TlsFiles | None) -> Dialer:
     if tls is not None:
         tls.check()  # fail now, instead of later in a background task
-    elif os.environ.get(CA_VARIABLE) and not is_local:  # a local cluster has no TLS
-        return OptionalTlsDialer(_new_dialer)
-    return _new_dialer(tls)
-
-
-def _new_dialer(tls: TlsFiles | None) -> Dialer:
     if not grpc_works():
         return RelayDialer(tls=tls)
     # Imported late, because importing gRPC is slow.

@@ -37,10 +37,11 @@ class FoundCluster(msgspec.Struct, frozen=True):
     target: str
     is_directory: bool = False
     tls: dict[str, str] | None = None
+    """Empty for a test's cluster without TLS. With None, the environment decides."""
 
     def tls_files(self) -> TlsFiles | None:
         """Return the `TlsFiles` whose arguments are in `tls`."""
-        if self.tls is None:
+        if not self.tls:
             return None
         ca, cert, key = (Path(self.tls[name]) if name in self.tls else None for name in ("ca", "cert", "key"))
         assert ca is not None, "TLS needs an authority"

@@ -58,7 +58,7 @@ class ServeOptions:
     numbers, which apply when the state machine is added. To join a running cluster, pass
     `join=Joining(via=addresses)`, from `raftlog.admin`. `Server` describes the other ways to become a member.
 
-    Invariant: unless `insecure` is set, a server without TLS listens on loopback only.
+    Invariant: unless `insecure` is set, a server without mutual TLS or an access list listens on loopback only.
 
     Example:
         options = ServeOptions(data_dir=Path("n1"), machine=Counter, listen=Address("127.0.0.1", 7001))
@@ -139,7 +139,7 @@ class ServeOptions:
     Without an access list, everyone who can connect may do everything.
     """
     insecure: bool = False
-    """Whether to allow listening beyond loopback without TLS."""
+    """Whether to allow listening beyond loopback without mutual TLS or an access list."""
     settings: Settings = field(default_factory=Settings)
     retention: Retention = field(default_factory=Retention)
     """When a snapshot is due, and how much of the log before it is kept.
@@ -172,17 +172,23 @@ class ServeOptions:
     def __post_init__(self) -> None:
         for name in ("check_seconds", "drain_seconds"):
             object.__setattr__(self, name, to_seconds(getattr(self, name)))
-        # Every port beyond loopback needs TLS, unless the operator opts out.
+        # Every port beyond loopback needs authenticated clients, unless the operator opts out.
+        is_authenticated = self.tls is not None and (self.tls.mutual or self.access is not None)
         for purpose, address in (
             ("", self.listen),
             ("for HTTP ", self.http),
             ("for the front end's clients ", self.front_end),
             *((f"for the clients of {name} ", address) for name, address in self.machine_front_ends.items()),
         ):
-            if address is not None and self.tls is None and not self.insecure and not address.loopback:
+            if address is not None and not (address.loopback or is_authenticated or self.insecure):
+                missing, flags = (
+                    ("TLS", "--tls-mutual with --tls-ca, --tls-cert and --tls-key")
+                    if self.tls is None
+                    else ("authenticating clients", "--tls-mutual or --access")
+                )
                 raise BadOptions(
-                    f"listening {purpose}at {address} without TLS would let anyone on the network read and write: give "
-                    "--tls-ca, --tls-cert and --tls-key, or --insecure if the network is trusted"
+                    f"listening {purpose}at {address} without {missing} would let anyone on the network read and "
+                    f"write: give {flags}, or --insecure if the network is trusted"
                 )
         if self.direct_port is not None and not 0 <= self.direct_port <= 65_535:
             raise BadOptions(f"the direct port is {self.direct_port}: give a number from 0 to 65535")

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Literal, Self
 
 from raftlog.util.text import encoding_by_mark, read_file
 
@@ -16,6 +16,7 @@ if TYPE_CHECKING:  # `import raftlog` loads this module, and importing gRPC is s
     import grpc
 
 CA_VARIABLE = "RAFTLOG_TLS_CA"
+_CLIENT_VARIABLES = (CA_VARIABLE, "RAFTLOG_TLS_CERT", "RAFTLOG_TLS_KEY", "RAFTLOG_TLS_NAME", "RAFTLOG_TOKEN")
 
 _MAX_FILE_BYTES = 16 << 20
 """The max size of a PEM file. A system's whole CA bundle is about 250 KB."""
@@ -253,6 +254,19 @@ class TlsFiles:
             raise BadTlsFiles(f"{self.key} is not the unencrypted key of {self.cert} ({error})") from None
         except OSError as error:
             raise BadTlsFiles(f"{self.cert} or {self.key} cannot be read: {error.strerror}") from None
+
+
+def client_tls(tls: TlsFiles | Literal[False] | None) -> TlsFiles | None:
+    """Return the settings that a client's argument `tls` stands for, or None for plaintext.
+
+    False means plaintext. None means the environment's settings, and plaintext only if it has none at all.
+
+    Raises:
+        BadTlsFiles: the environment's settings are incomplete.
+    """
+    if tls is None and any(os.environ.get(name, "").strip() for name in _CLIENT_VARIABLES):
+        return TlsFiles.from_environment()
+    return tls or None
 
 
 def _certificates(pem: bytes) -> str:

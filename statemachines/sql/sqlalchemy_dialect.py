@@ -80,6 +80,10 @@ class RaftlogDialect(SQLiteDialect_pysqlite):
             raise exc.ArgumentError(f"transactions must be 'serializable' or 'sqlite3', not {mode!r}")
         self._begins_at_first_write = mode == "sqlite3"  # each engine has its own dialect object
         if files := {name: options.pop(name) for name in _TLS if name in options}:
+            if "ca" not in files:
+                raise exc.ArgumentError(
+                    f"the URL has {min(files)}, but TLS needs the authority to trust: add ca"
+                )
             arguments["tls"] = TlsFiles(**files)  # type: ignore[arg-type]
         if options:
             raise exc.ArgumentError(f"the URL has the unknown option {min(options)!r}")

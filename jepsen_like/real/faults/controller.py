@@ -314,7 +314,7 @@ class FaultController:
         await proxies.reset()  # the client repeats its command on a new connection
 
     def _client_of(self, group: GroupId) -> Client:
-        return Client(self.cluster.addresses, group=group, tls=self.cluster.tls)
+        return Client(self.cluster.addresses, group=group, tls=self.cluster.tls or False)
 
     async def _query_names(self) -> set[str]:
         addresses = [host.address for host in self.cluster.members if host.runs and not host.paused]

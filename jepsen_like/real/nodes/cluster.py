@@ -140,7 +140,7 @@ class ProcessCluster(RaftlogCluster[Host]):
     def enable_tls(self, credentials: Credentials) -> None:
         """Make the nodes require mutual TLS and enforce an access list. Call this method before the cluster starts."""
         self.credentials = credentials
-        self.operator = Operator(self.tls)
+        self.operator = Operator(self.tls or False)
         for host in self.hosts.values():
             host.setting = msgspec.structs.replace(host.setting, credentials=str(credentials.folder))
 

@@ -66,7 +66,7 @@ class RaftlogCluster(NodeCluster[N]):
     def __init__(self) -> None:
         self.applied: dict[GroupId, Index] = {}
         """For each group, the index that all nodes had applied when `settled` stopped the nodes."""
-        self.operator = Operator()
+        self.operator = Operator(tls=False)
 
     @property
     def members(self) -> tuple[N, ...]:

@@ -31,7 +31,9 @@ class Raftlog:
         )
 
     def client(self, trial: Trial, addresses: Sequence[str], random: Random) -> Client:
-        return Client(addresses, deadline=DEADLINE, random=random, session=trial.broken not in CLIENTS)
+        return Client(
+            addresses, tls=False, deadline=DEADLINE, random=random, session=trial.broken not in CLIENTS
+        )
 
     def can(self, fault: AnyFault) -> bool:
         """Return True, because local processes support every fault that the schedules generate."""

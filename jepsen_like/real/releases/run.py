@@ -55,7 +55,7 @@ async def rehearse(options: Options, directory: Path, progress: Callable[[str], 
     began, failure = time.monotonic(), ""
     tally: Counter[str] = Counter()
     async with (
-        Operator() as operator,
+        Operator(tls=False) as operator,
         aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=TIME_LIMIT / 3)) as http,
     ):
         for position, nodes in enumerate(options.sizes):

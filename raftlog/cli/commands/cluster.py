@@ -275,7 +275,7 @@ async def _run(
             if sorted(own_ports := _need_own_port(served)) != cluster.own_front_ends:
                 await cluster.set_own_front_ends(own_ports)
                 await until_serving(cluster)
-            async with Operator() as operator:
+            async with Operator(tls=False) as operator:
                 if split_first is not None:
                     await split_first(Members(operator, cluster.addresses))
                 answers = await settled_status(operator, list(cluster.addresses))
@@ -331,7 +331,7 @@ async def _list_machines(cluster: LocalCluster, level: Level = Level.LINEARIZABL
     def read() -> Sequence[ServedMachine]:
         from raftlog.client import BlockingClient
 
-        with BlockingClient(cluster.addresses) as client:
+        with BlockingClient(cluster.addresses, tls=False) as client:
             try:
                 directory = read_directory(client.options(deadline=_READ_SECONDS), level)
             except CallError:  # the first state machine may have halted, which must not end this command

@@ -153,7 +153,9 @@ def _call_each(
     *arguments: object,
 ) -> list[Any]:
     """Run a command in the outbox of each group of these handlers."""
-    with BlockingClient(invocation.addresses(), tls=invocation.tls(), deadline=invocation.timeout) as client:
+    with BlockingClient(
+        invocation.addresses(), tls=invocation.tls() or False, deadline=invocation.timeout
+    ) as client:
         groups = dict.fromkeys(each.machine for each in statuses)
         return [client.machine(name).options(machine=OUTBOX).call(method, *arguments) for name in groups]
 

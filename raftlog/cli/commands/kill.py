@@ -34,7 +34,7 @@ def command(invocation: Invocation, node: str, directory: Path, machine: str | N
 
 
 async def _kill(invocation: Invocation, name: str, directory: Path, machine: str | None) -> None:
-    async with Operator() as operator:
+    async with Operator(tls=False) as operator:
         nodes = LocalNodes(directory, operator)
         answers = await nodes.statuses()
         if (problem := cluster_problem(answers)) is not None:

@@ -55,7 +55,7 @@ def command(invocation: Invocation, directory: Path, accept_code: str) -> None:
 
 async def _restart(directory: Path, accept_code: str) -> tuple[list[str], NodeStatuses]:
     """Restart all nodes, and return their names in that order and their final statuses."""
-    async with Operator() as operator:
+    async with Operator(tls=False) as operator:
         nodes = LocalNodes(directory, operator)
         answers = await nodes.statuses()
         with _accepting(directory, accept_code):

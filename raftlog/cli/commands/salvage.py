@@ -219,7 +219,7 @@ async def _require_members_stopped(survivors: Survivors, tls: TlsFiles | None) -
     offline = next(iter(survivors.values()))
     members = [member for survivor in survivors.values() for member in survivor.members]
     places = {member.client_address: f"{member.name} at {member.client_address}" for member in members}
-    async with Operator(tls) as operator:
+    async with Operator(tls or False) as operator:
         answers = await operator.statuses(places)
     living = [
         places[address]

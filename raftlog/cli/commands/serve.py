@@ -236,7 +236,9 @@ def _load_config(ctx: click.Context, _: click.Parameter, path: Path | None) -> N
     help="The access list, a TOML file that assigns roles. Without it, every client has full access.",
     **from_environment("--access"),
 )
-@click.option("--insecure", is_flag=True, help="Allow listening beyond loopback without TLS.")
+@click.option(
+    "--insecure", is_flag=True, help="Allow listening beyond loopback without --tls-mutual or --access."
+)
 @click.option(
     "--election-timeout",
     type=ELECTION_TIMEOUT,

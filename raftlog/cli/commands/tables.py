@@ -62,7 +62,9 @@ def command(
         raise click.UsageError("TABLE and each KEY must be valid text: type binary data as 0x00ff") from None
     except ValueError:
         raise click.UsageError("--cursor takes the text that an earlier listing has printed") from None
-    with BlockingClient(invocation.addresses(), tls=invocation.tls(), deadline=invocation.timeout) as client:
+    with BlockingClient(
+        invocation.addresses(), tls=invocation.tls() or False, deadline=invocation.timeout
+    ) as client:
         groups = _selected_groups(client, invocation.machine)
         shards = {name: client.machine(name) for name in groups.values()}
         if table is None:

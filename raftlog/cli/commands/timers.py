@@ -87,7 +87,9 @@ def _call_each[T](
     """
     results: dict[str, T] = {}
     errors: dict[str, CallError] = {}
-    with BlockingClient(invocation.addresses(), tls=invocation.tls(), deadline=invocation.timeout) as client:
+    with BlockingClient(
+        invocation.addresses(), tls=invocation.tls() or False, deadline=invocation.timeout
+    ) as client:
         names = _selected_groups(client, invocation.machine)
         omit_name = len(names) == 1 and not invocation.machine  # nodes of an earlier release reject a name
         for name in names:

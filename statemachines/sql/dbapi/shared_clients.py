@@ -45,7 +45,12 @@ class SharedClients:
         `target` is `host:port,host:port` or the directory of a local cluster. `machine` names the state machine; if
         empty, the cluster's only `Sql` is used.
         """
-        key = os.getpid(), _addresses(target), tls, machine.strip().lower()
+        addresses = _addresses(target)
+        if tls is None and not isinstance(addresses, Path) and os.environ.get("RAFTLOG_TLS_CA"):
+            tls = (
+                TlsFiles.from_environment()
+            )  # never share a client that was opened before the variables were set
+        key = os.getpid(), addresses, tls, machine.strip().lower()
         with self._lock:
             if key in self._open:
                 shared = self._open[key]

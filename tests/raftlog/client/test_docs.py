@@ -27,7 +27,7 @@ def printed(name: str) -> Any:
 def cluster(monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
     """A key-value cluster that clients reach without a dialer of their own, and draw no real entropy in."""
     cluster = FakeCluster("a:1", machine=KeyValue())
-    monkeypatch.setattr("raftlog.client.client._default_dialer", lambda tls, is_local: cluster)
+    monkeypatch.setattr("raftlog.client.client._default_dialer", lambda tls: cluster)
     monkeypatch.setattr(SystemClock, "entropy", lambda self: 7)
     return cluster
 
@@ -58,7 +58,7 @@ async def test_the_program_of_the_read_levels_reads_its_own_write(cluster: FakeC
 
 def test_a_lock_can_be_bound_to_the_session(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = FakeCluster("a:1", machine=Locks())
-    monkeypatch.setattr("raftlog.client.client._default_dialer", lambda tls, is_local: cluster)
+    monkeypatch.setattr("raftlog.client.client._default_dialer", lambda tls: cluster)
     with BlockingClient(["a:1"], session_ttl=10) as client:
         lease = client.call(Locks.acquire, "leader", "host-7", timedelta(milliseconds=MAX_TTL), bound=True)
         client.call(Locks.use, "leader", lease.token, b"what the lock protects")

@@ -113,7 +113,7 @@ def test_a_client_and_its_copies_are_entered_again_on_another_loop(monkeypatch) 
     dialers = []
     monkeypatch.setattr(
         "raftlog.client.client._default_dialer",
-        lambda tls, is_local: dialers.append(FakeCluster("a:1")) or dialers[-1],
+        lambda tls: dialers.append(FakeCluster("a:1")) or dialers[-1],
     )
     client = Client(["a:1"], random=Random(1))
     named, hasty = client.machine(""), client.options(deadline=5.0)

@@ -54,7 +54,20 @@ def test_beyond_loopback_a_server_needs_tls_or_insecure(tmp_path: Path) -> None:
     with pytest.raises(BadOptions, match=r"--tls-ca.*--insecure"):
         options(tmp_path, listen=outside)
     assert options(tmp_path, listen=outside, insecure=True).listen == outside
-    assert options(tmp_path, listen=outside, tls=TlsFiles(Path("ca.pem"))).listen == outside
+
+
+@pytest.mark.parametrize("port", ["listen", "http", "front_end", "machine_front_ends"])
+def test_beyond_loopback_every_port_needs_authenticated_clients(tmp_path: Path, port: str) -> None:
+    outside, tls = Address("10.0.0.1", 7001), TlsFiles(Path("ca.pem"))
+    ports = {port: {"topics": outside} if port == "machine_front_ends" else outside}
+    with pytest.raises(BadOptions, match="--tls-mutual or --access, or --insecure"):
+        options(tmp_path, **ports, tls=tls)
+    for remedy in (
+        {"tls": TlsFiles(Path("ca.pem"), mutual=True)},
+        {"tls": tls, "access": Path("access.toml")},
+        {"tls": tls, "insecure": True},
+    ):
+        assert getattr(options(tmp_path, **ports, **remedy), port) == ports[port]
 
 
 def test_a_wildcard_address_cannot_be_advertised(tmp_path: Path) -> None:
