@@ -15,6 +15,7 @@ import pytest
 from raftlog import Archive, BlockingClient, Machine, command, query
 from raftlog.admin import Operator
 from raftlog.admin.backup.reader import BackupReader
+from raftlog.archive.files.encryption import new_key
 from raftlog.machine.applying.applier import Applier
 from tests.support.polling import wait_until
 from tests.support.processes import (
@@ -129,7 +130,15 @@ def history(tmp_path_factory) -> Path:
                 done = raftlog("archive", address, "--to", folder / "archive", "--once")
                 assert done.code == 0, done
                 assert (done.out + done.err).count("source code of points.py unencrypted") == len(set(RATES))
+                succeed(
+                    "archive", address, "--to", folder / "encrypted", "--once", "--encrypt-to", new_key()[1]
+                )
     return folder
+
+
+def test_an_encrypted_archive_encrypts_the_sources_of_every_code(history) -> None:
+    files = [each for each in (history / "encrypted/code").rglob("*") if each.is_file()]
+    assert [each.read_bytes()[:21] for each in files] == [b"age-encryption.org/v1"] * len(set(RATES))
 
 
 def command_ids(history: Path) -> list[str]:

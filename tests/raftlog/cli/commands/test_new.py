@@ -6,6 +6,8 @@ import sys
 import tomllib
 
 import pytest
+from hatchling.builders.sdist import SdistBuilder
+from hatchling.builders.wheel import WheelBuilder
 
 from raftlog import __version__
 from raftlog.client.discovery import TEST_FOLDERS_VARIABLE
@@ -70,6 +72,24 @@ def test_nothing_is_overwritten(tmp_path, monkeypatch):
     assert (folder / "shop/store.py").exists()
 
 
+def test_packages_hold_no_data(tmp_path):
+    succeed("new", folder := tmp_path / "shop")
+    (folder / ".gitignore").unlink()  # a repository may have its own
+    for name in (
+        ".raftlog/n1/secret",
+        "demo/n1/secret",
+        "secret.backup",
+        "shop/.raftlog/secret",
+        "tests/secret",
+    ):
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).touch()
+    for builder in (SdistBuilder, WheelBuilder):
+        names = [file.relative_path for file in builder(str(folder)).recurse_included_files()]
+        assert "shop/store.py" in names
+        assert not [name for name in names if "secret" in name]
+
+
 @pytest.mark.real
 @pytest.mark.slow
 @pytest.mark.new_interpreters
@@ -106,3 +126,4 @@ def test_commands_and_clients_need_no_flags_anywhere_in_the_project(tmp_path):
         program += "print(raftlog.BlockingClient().call(s.Store.take, 'tea', 1))"
         assert python("-c", program) == "2\n"
     assert (folder / ".raftlog/cluster.json").exists()
+    assert not [each for each in (folder / ".raftlog").glob("n1*") if each.stat().st_mode & 0o077]
