@@ -56,8 +56,6 @@ class StateTraits:
         self.sorted_attributes = tables
         """The mappings that iterate in the order of their keys."""
         self.answers_page_queries = bool(tables)
-        self.has_hidden_rows = any(name.startswith("_") for name in tables)
-        """Whether the class hides some stored data from callers who may only read."""
 
 
 traits_of: Callable[[type[StateMachine]], StateTraits] = lru_cache(maxsize=256)(StateTraits)

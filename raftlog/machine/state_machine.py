@@ -62,6 +62,9 @@ TIMERS = 3
 OUTBOX = 4
 """The number of the outbox in every group."""
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+PAGE_QUERY = "_raftlog_table_page"
+"""The name of the built-in query that lists the rows of a table (`raftlog.machine.atomic.paging`)."""
+
 MALFORMED_VERSION = 0
 """The command version that marks a command which matched no method when it entered the log.
 

@@ -20,12 +20,12 @@ from raftlog.core.ids import GroupId, NodeId
 from raftlog.machine.protocols import WithholdsEvents
 from raftlog.machine.state_kinds import for_other_threads
 from raftlog.server.access import AccessRole
-from raftlog.server.access.redaction import may_see_arguments, visible_status
+from raftlog.server.access.redaction import visible_status
 from raftlog.server.access.roles import CLUSTER, Rights
 from raftlog.server.address import Address
 from raftlog.server.admin_service import Administration
 from raftlog.server.console.cluster_page import ENTRIES_SHOWN, ClusterPage
-from raftlog.server.console.log_entries import entry_rows, without_arguments
+from raftlog.server.console.log_entries import entry_rows
 from raftlog.server.console.machine_page import MachinePages
 from raftlog.server.console.past_queries import PastReader
 from raftlog.server.console.status_poller import StatusPoller
@@ -153,14 +153,15 @@ class HttpApp:
             return []
         replica, entries = node.replica(group), node.report.newest_entries(group, ENTRIES_SHOWN)
         results = dict(replica.apply_queue.recent_results)
-        rows = entry_rows(entries, results, type(machine := replica.applier.machine), ENTRIES_SHOWN)
-        if not may_see_arguments(type(machine), role):
-            return without_arguments(row | {"reason": ""} if "reason" in row else row for row in rows)
+        machine, is_admin = replica.applier.machine, role is AccessRole.ADMIN
         # A parent does not learn of its children's erasures.
         has_erased = isinstance(machine, WithholdsEvents) and (
             replica.applier.seal or for_other_threads(machine).find_withheld_events()
         )
-        return without_arguments(rows) if has_erased else rows
+        rows = entry_rows(
+            entries, results, type(machine), ENTRIES_SHOWN, with_arguments=is_admin and not has_erased
+        )
+        return rows if is_admin else [row | {"reason": ""} if "reason" in row else row for row in rows]
 
     async def _measure(self) -> ServerMetrics:
         context, grpc, node = self._context, self._grpc, self._server.node

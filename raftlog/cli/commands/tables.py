@@ -1,6 +1,6 @@
 """`raftlog tables`: lists the tables of a state machine, or the rows of one table.
 
-The command sends the console's built-in query, so it has the same roles and masks, and does not need the class.
+The command sends the console's built-in query, so it needs the role admin, masks secrets, and needs no class.
 """
 
 import heapq

@@ -34,7 +34,10 @@ def command() -> None:
 )
 @click.pass_obj
 def list_(invocation: Invocation, limit: int) -> None:
-    """Show the number of pending timers and the next ones due, for all state machines or one --machine."""
+    """Show the number of pending timers and the next ones due, for all state machines or one --machine.
+
+    With an access list, the command needs the role admin, because the name of a timer may contain data.
+    """
     pending, failed = _call_each(invocation, lambda calls: calls.call(Timers.pending, limit))
     count = sum(count for count, _ in pending.values())
     timers = [(name, timer) for name, (_, first) in pending.items() for timer in first]

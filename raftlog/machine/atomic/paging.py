@@ -1,7 +1,8 @@
 """The built-in query with which the console and `raftlog tables` page through tables.
 
-As a query, a page has the roles, the consistency and the routing of any other read. The query is no method of the
-class, so that it appears in no schema. Values leave the node only as the text that is shown, which hides a `SecretStr`.
+As a query, a page has the consistency and the routing of any other read, but it needs the role `admin`. The query is no
+method of the class, so that it appears in no schema. Values leave the node only as the text that is shown, which hides
+a `SecretStr`.
 """
 
 import base64
@@ -22,6 +23,7 @@ from raftlog.machine.atomic.key_codec import END, FIRST
 from raftlog.machine.atomic.store import Store
 from raftlog.machine.atomic.transaction import StoredTable
 from raftlog.machine.result import Kind, Result
+from raftlog.machine.state_machine import PAGE_QUERY
 from raftlog.machine.values.nodes import children, classes_of, unwrapped
 from raftlog.machine.values.object_fields import field_names
 from raftlog.machine.values.ordered_sets import in_order
@@ -46,7 +48,7 @@ class PageQuery(msgspec.Struct, frozen=True):
     """Whether to return `json_rows` in place of `columns` and `rows`."""
 
     def encode_call(self) -> bytes:
-        return msgspec.msgpack.encode(("_raftlog_table_page", msgspec.msgpack.encode(self)))
+        return msgspec.msgpack.encode((PAGE_QUERY, msgspec.msgpack.encode(self)))
 
 
 class JsonRow(msgspec.Struct, array_like=True):

@@ -19,8 +19,9 @@ from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.calls import method_named
 from raftlog.machine.method import Method, read_call_name
 from raftlog.machine.serialization import USER_ERRORS
-from raftlog.machine.state_machine import GROUPS, MACHINE, SESSIONS, TIMERS, StateMachine
+from raftlog.machine.state_machine import GROUPS, MACHINE, PAGE_QUERY, SESSIONS, StateMachine
 from raftlog.machine.typed_machine import Machine
+from raftlog.node.remote_view import REPLICA_VIEW
 from raftlog.server.access.access_list import AccessList, BadAccessList, read_access_list
 from raftlog.server.access.caller import Caller, fingerprint
 from raftlog.server.access.roles import ANY_SUFFIX, CLUSTER, AccessRole, Rights, Scope
@@ -28,6 +29,9 @@ from raftlog.util.text import printable
 
 _ALL_RIGHTS, _NOTHING = Rights({CLUSTER: AccessRole.ADMIN}), Rights()
 _MAX_ROLES_LENGTH = 400
+_PAGE_QUERY = PAGE_QUERY.encode()
+_READABLE_TABLES = frozenset((SESSIONS, GROUPS, REPLICA_VIEW))
+"""The built-in tables whose queries quote no commands. The name of a timer, for example, often has an argument."""
 """Max characters of a list of roles in an error message, which gRPC must fit into a header."""
 PartRoles: TypeAlias = Callable[[Method[..., ..., Any], Mapping[str, Any]], Iterable[tuple[str, ...]] | None]
 """The type of the function that `Machine.part_roles` names.
@@ -245,22 +249,25 @@ class Permit:
         is_query = role is AccessRole.READ
         if number == GROUPS and is_query:  # clients find their machines by it
             return self.why_denied_within(role)
-        if number == MACHINE and not is_query and is_only_for_nodes(kind, (body,)):
+        if (
+            reveals_stored_data(number, body)
+            if is_query
+            else number == MACHINE and is_only_for_nodes(kind, (body,))
+        ):
             return self.why_denied(AccessRole.ADMIN)
         if not name:
             return self.why_denied(role)
-        # Any role within the state machine allows a session. The other built-in tables need a cluster-wide role,
-        # except for queries of timers.
+        # Any role within the state machine allows a session. The other built-in tables need a cluster-wide role.
         if number == SESSIONS and _is_about_own_session(body):
             return self.why_denied_within(role, name)
-        if number != MACHINE and not (number == TIMERS and is_query):
+        if number != MACHINE:
             return self.why_denied(role)
         # A role for the whole state machine settles a query. A command may also touch another state machine, so
         # only a cluster-wide role lets us skip decoding it.
         machine_denial = self.why_denied(role, Scope(name))
         if machine_denial is None and (is_query or self.why_denied(role) is None):
             return None
-        if number != MACHINE or self.why_denied_within(role, name) is not None:
+        if self.why_denied_within(role, name) is not None:
             return machine_denial
         # Check the role for each part that the call touches.
         if (requirements := _required_roles(name, kind, body, is_query=is_query)) is None:
@@ -280,6 +287,13 @@ def is_only_for_nodes(kind: type[StateMachine] | None, bodies: Iterable[bytes]) 
     """Return whether any encoded command is among the class's `commands_only_for_nodes`, which need `admin`."""
     names = getattr(kind, "commands_only_for_nodes", ())
     return bool(names) and any(_name_in(body) in names for body in bodies)
+
+
+def reveals_stored_data(number: int, query: bytes) -> bool:
+    """Return whether a built-in query can show data that the class's own queries and events do not return."""
+    if number == MACHINE:
+        return _PAGE_QUERY in query and _name_in(query) == PAGE_QUERY  # the search is faster than decoding
+    return number not in _READABLE_TABLES
 
 
 def _name_in(body: bytes) -> str:

@@ -8,12 +8,9 @@ source, and a new condition is withheld until it is listed here.
 from collections.abc import Iterable
 from typing import Final
 
-from raftlog.core.topology import machine_name_in
-from raftlog.machine.state_kinds import traits_of
-from raftlog.machine.state_machine import StateMachine
 from raftlog.node.conditions import Notice, Problem
 from raftlog.pb import admin_pb2 as pb
-from raftlog.server.access.roles import AccessRole, Rights, Scope
+from raftlog.server.access.roles import AccessRole, Rights
 
 _WITHHELD: Final = "the details may quote stored data, and need the role admin"
 _WITHOUT_DATA: Final = frozenset((
@@ -53,18 +50,8 @@ def visible_status(status: pb.StatusReply, rights: Rights) -> pb.StatusReply:
     visible.impairments[:] = list(dict.fromkeys(impairments))
     _withhold(visible.splits, "problem")
     _withhold(visible.archives, "trouble")
-    for handler in visible.handlers:  # a handler gets only events and results
-        scope = Scope(machine_name_in(handler.machine))
-        if handler.error and rights.role(scope) < AccessRole.READ:
-            handler.error = (
-                f"the error may quote an event, and needs the role {scope.with_role(AccessRole.READ)}"
-            )
+    _withhold(visible.handlers, "error")
     return visible
-
-
-def may_see_arguments(machine: type[StateMachine], role: AccessRole) -> bool:
-    """Return whether a cluster-wide reader may see logged arguments and errors, which hidden tables may store."""
-    return role is AccessRole.ADMIN or not traits_of(machine).has_hidden_rows
 
 
 def _withhold(messages: Iterable[object], field: str) -> None:

@@ -14,6 +14,7 @@ from raftlog.machine.masking import masked_call
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.seal import SEAL
 from raftlog.machine.serialization import split_call
+from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import MACHINE, StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.server.console.page import explain, sentence
@@ -45,38 +46,43 @@ _HOUSEKEEPING = {
 
 
 def entry_rows(
-    entries: Iterable[Entry], results: Mapping[int, Sequence[Result]], kind: type[StateMachine], limit: int
+    entries: Iterable[Entry],
+    results: Mapping[int, Sequence[Result]],
+    kind: type[StateMachine],
+    limit: int,
+    *,
+    with_arguments: bool = True,
 ) -> list[dict[str, object]]:
     """Return a row for each command and for each entry of another kind, newest first.
 
     `results` are those of the state machine class `kind`, by log index. The row of a command that did not succeed
     has an `outcome`: `rejected`, `failed`, or `unknown` if this node got the entry's effects from a snapshot. A row
-    about raftlog's own housekeeping has `internal`.
+    about raftlog's own housekeeping has `internal`. Without arguments, a row has only the name of its command.
     """
     rows: list[dict[str, object]] = []
     by_index = {entry.index: entry for entry in entries}
     for index, entry in sorted(by_index.items(), reverse=True):
-        for row in _rows(entry, by_index.get(index - 1), results.get(index), kind):
+        for row in _rows(entry, by_index.get(index - 1), results.get(index), kind, with_arguments):
             if len(rows) == limit:
                 return rows
             rows.append({"index": entry.index, "time": entry.log_time / 1e6, **row})
     return rows
 
 
-def without_arguments(rows: Iterable[dict[str, object]]) -> list[dict[str, object]]:
-    """Return rows that name only the commands, for a state machine whose log may have erased or hidden data."""
-    return [row | {"text": str(row["text"]).partition("(")[0].rstrip()} for row in rows]
-
-
 def _rows(
-    entry: Entry, previous: Entry | None, results: Sequence[Result] | None, kind: type[StateMachine]
+    entry: Entry,
+    previous: Entry | None,
+    results: Sequence[Result] | None,
+    kind: type[StateMachine],
+    with_arguments: bool,
 ) -> Iterator[dict[str, object]]:
     match entry.kind:
         case EntryKind.COMMANDS:
+            format_call = _format_call if with_arguments else _format_name
             for ordinal, command in reversed(list(enumerate(decode_commands(entry.payload)))):
                 result = None if results is None else results[ordinal]
                 words = _HOUSEKEEPING.get(display_name(command)) if command.machine in TABLES else None
-                call = {"text": words, "internal": True} if words else {"text": _format_call(command, kind)}
+                call = {"text": words, "internal": True} if words else {"text": format_call(command, kind)}
                 yield {**call, **_outcome(command, result, kind)}
         case EntryKind.MEMBERSHIP:
             membership = decode_membership(entry.payload)
@@ -162,6 +168,14 @@ def _format_call(command: Command, kind: type[StateMachine]) -> str:
         name, arguments = display_name(command), arguments[: table.shown_arguments]
     text = ", ".join(map(_format_argument, arguments))
     return _shorten(f"{name} {text}" if str(name).endswith(")") else f"{name}({text})")
+
+
+def _format_name(command: Command, kind: type[StateMachine]) -> str:
+    """Name a command. If the class declares no such method, even the start of the body may be data."""
+    if command.machine != MACHINE:
+        return _shorten(display_name(command))
+    method = typed.method_in(command.body) if issubclass(typed := unwrapped_class(kind), Machine) else None
+    return f"{len(command.body)} bytes" if method is None else method.name
 
 
 def _format_argument(value: object) -> str:

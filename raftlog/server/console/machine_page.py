@@ -149,9 +149,10 @@ class MachinePages:
         machine, page_request, page = await self._parse_request(request)
         forms = self._forms(machine, page)
         shows_rows = traits_of(machine.kind).answers_page_queries
+        is_admin = request[CALLER_ROLE] is AccessRole.ADMIN
         if (kind := _typed_class(machine)) is None:
             page.line("This state machine takes raw bytes, and has no named methods.")
-        elif shows_rows and not machine.shards and page.get("table_name"):
+        elif shows_rows and is_admin and not machine.shards and page.get("table_name"):
             page.line(page.link("Overview"))  # the view's queries may read a whole table
         elif kind.console_view:
             await self._fill(page, machine, lambda: resolve_name(kind.console_view)(page))
@@ -161,7 +162,9 @@ class MachinePages:
             )
         if shows_rows:
             await self._fill(
-                page, machine, partial(self._show_tables, page, machine, is_past=bool(page_request.at))
+                page,
+                machine,
+                partial(self._show_tables, page, machine, is_past=bool(page_request.at), is_admin=is_admin),
             )
         return json_response(
             {
@@ -184,8 +187,10 @@ class MachinePages:
             }
         )
 
-    async def _show_tables(self, page: ConsolePage, machine: TargetMachine, *, is_past: bool) -> None:
-        if not machine.shards:
+    async def _show_tables(
+        self, page: ConsolePage, machine: TargetMachine, *, is_past: bool, is_admin: bool
+    ) -> None:
+        if is_admin and not machine.shards:
             from raftlog.server.console.table_view import show_tables  # other classes need not import tables
 
             await show_tables(page)
@@ -193,10 +198,14 @@ class MachinePages:
         if not is_past:
             tables = TABLE_SIZES.collect((await self._poller.statuses()).values())
             for line in TABLE_SIZES.describe(
-                [each for each in tables if machine_name_in(each.machine) == machine.name]
+                [each for each in tables if machine.name in (each.machine, machine_name_in(each.machine))]
             ):
                 page.line(sentence(line))
-        page.line("Each shard has its own tables: choose a shard above to see their rows.")
+        page.line(
+            "Each shard has its own tables: choose a shard above to see their rows."
+            if is_admin
+            else "The rows of tables need the role admin."
+        )
 
     async def _call(self, request: web.Request) -> web.Response:
         machine, page_request, page = await self._parse_request(request)

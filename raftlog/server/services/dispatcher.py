@@ -36,7 +36,7 @@ from raftlog.node import Node
 from raftlog.node.applying.queries import Answer
 from raftlog.node.calls.call_samples import CallSamples
 from raftlog.server.access import AccessRole, Permit
-from raftlog.server.access.access_control import is_only_for_nodes
+from raftlog.server.access.access_control import is_only_for_nodes, reveals_stored_data
 from raftlog.server.internal_errors import INTERNAL_ERROR
 from raftlog.server.services.failures import CallFailure, FailureKind, user_code
 from raftlog.server.services.limits import ServiceLimits
@@ -375,12 +375,15 @@ class Dispatcher:
         size: int,
     ) -> dict[int, Result]:
         """Return error results for a batch's oversized or forbidden calls, by position. No body exceeds `size`."""
-        if (
-            permit is not None
-            and permit.why_denied(role) is None
-            and not is_only_for_nodes(self.node.machines.class_of(group), (call.body for call in calls))
-        ):
-            permit = None  # a cluster-wide role allows every other call
+        if permit is not None and permit.why_denied(role) is None:
+            if role is AccessRole.READ:
+                needs_admin = any(reveals_stored_data(call.machine, call.body) for call in calls)
+            else:
+                needs_admin = is_only_for_nodes(
+                    self.node.machines.class_of(group), (call.body for call in calls)
+                )
+            if not needs_admin:
+                permit = None  # a cluster-wide role allows every other call
         if permit is None and size <= self.limits.command_bytes:
             return {}
         errors = (self.rejection(group, role, call.body, permit, target=call.machine) for call in calls)

@@ -227,7 +227,7 @@ def generate_request(random, machine, value=b""):
                 (SESSIONS, Sessions.expire, [], [Need("write")]),
                 (SESSIONS, Sessions.count, [], [Need("read")]),
                 (TIMERS, Timers.resume, [], [Need("write")]),
-                (TIMERS, Timers.pending, [1], [read()]),
+                (TIMERS, Timers.pending, [1], [Need("admin")]),
             ]
         )
         calls = [call]

@@ -34,8 +34,8 @@ QUOTING = [
     "roles, expected",
     [
         ({CLUSTER: AccessRole.ADMIN}, {"ROW", "EVENT", "TOPIC", "DISK"}),
-        ({CLUSTER: AccessRole.WRITE}, {"EVENT", "TOPIC", "DISK"}),
-        ({Scope("shop"): AccessRole.READ}, {"EVENT", "DISK"}),
+        ({CLUSTER: AccessRole.WRITE}, {"TOPIC", "DISK"}),
+        ({Scope("shop"): AccessRole.READ}, {"DISK"}),
         ({Scope("shop", "berlin"): AccessRole.WRITE, Scope("kv"): AccessRole.READ}, {"DISK"}),
     ],
 )
