@@ -311,14 +311,14 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
             self._store_lock(context, name, lock, issued)
         return True
 
-    @command
+    @command(internal=True)
     def end_expired_lease(self, context: Context, name: str) -> None:
-        """Pass a lock to its first waiter if the lease has expired. A timer calls this; clients do not need to."""
+        """Pass a lock to its first waiter if the lease has expired. A timer calls this."""
         self._update(context, name, *self._lock_at(name, context.monotonic))
 
-    @command
+    @command(internal=True)
     def release_ended_locks(self, context: Context) -> None:
-        """Release some locks of ended sessions. A timer calls this until none remain; clients do not need to."""
+        """Release some locks of ended sessions. A timer calls this until none remain."""
         for _ in range(_RELEASES_BY_TIMER):
             if self._ended_sessions:
                 self._release_locks(context)

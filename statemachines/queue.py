@@ -192,9 +192,9 @@ class Queue(Machine):
         """Extend a claim to `ttl` from now, and return the log time at which it expires."""
         return self._end_claim_after(context, claim, self._item_of(claim, context.monotonic), ttl)
 
-    @command
+    @command(internal=True)
     def return_due_items(self, context: Context) -> None:
-        """Make items with an expired claim or delay available. Timers call this; clients do not need to."""
+        """Make items with an expired claim or delay available. Timers call this."""
         self._expire_claims(context.monotonic)
 
     @query

@@ -15,7 +15,7 @@ from raftlog.machine.call_errors import ArgumentsRefused, InvalidArgument, Unenc
 from raftlog.machine.method import Call, Method, QueryMethod
 from raftlog.machine.result import Kind, Refusal, Result
 from raftlog.machine.serialization import MachineRefused
-from raftlog.machine.typed_machine import INVALID_ARGUMENT, Machine, machine_methods
+from raftlog.machine.typed_machine import INVALID_ARGUMENT, Machine, machine_methods, public_methods
 from raftlog.machine.values.codec import Mismatch
 from raftlog.machine.values.validation import ConvertedValue, InvalidValue
 
@@ -128,8 +128,8 @@ def method_named(machine: type[Machine], name: str) -> Method[..., ..., Any]:
     Raises:
         ArgumentsRefused: the class has no such method. The message lists the methods that it has.
     """
-    methods = machine_methods(machine)
-    for method in methods.values():
+    for method in machine_methods(machine).values():
         if name in method.call.ids:
             return method
-    raise ArgumentsRefused(f"{machine.name} has no method {name!r}; it has: {', '.join(methods) or 'none'}")
+    names = ", ".join(public_methods(machine)) or "none"
+    raise ArgumentsRefused(f"{machine.name} has no method {name!r}; it has: {names}")

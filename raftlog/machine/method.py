@@ -97,6 +97,7 @@ class Method(Generic[Direct, Wire, R_co]):  # noqa: UP046 - its variance cannot 
         revision: int = 1,
         shard_by: ShardBy | None = None,
         merge: Merge | None = None,
+        internal: bool | None = None,
     ) -> None:
         if isinstance(function, property | cached_property):
             raise MachineRefused(
@@ -118,6 +119,8 @@ class Method(Generic[Direct, Wire, R_co]):  # noqa: UP046 - its variance cannot 
         """A number that the author increments to approve a deliberate change of the method's behavior."""
         self.shard_by = shard_by
         self.merge = merge
+        self.internal = internal
+        """The option as declared. `public_methods` applies the default."""
         self.__doc__ = function.__doc__
         self.__name__ = function.__name__
         self.__signature__ = signature_of(function)
@@ -269,6 +272,7 @@ def command(
     errors: Iterable[type[MachineError]] = (),
     revision: int = 1,
     shard_by: ShardBy | None = None,
+    internal: bool | None = None,
 ) -> _CommandDecorator: ...
 def command(
     function: Callable[..., Any] | None = None,
@@ -278,6 +282,7 @@ def command(
     errors: Iterable[type[MachineError]] = (),
     revision: int = 1,
     shard_by: ShardBy | None = None,
+    internal: bool | None = None,
 ) -> Any:
     """Declare a method as a command: it is replicated, and applied once and in the same order on every node.
 
@@ -333,6 +338,9 @@ def command(
         shard_by: the parameter that selects the shard, if the state machine is sharded (`raftlog docs sharding`).
             Also a field, as in `"order.user"`; several names, whose values must be in one shard; or a function
             that gets the arguments as attributes of one object, and returns a key or a list of keys.
+        internal: whether only timers and handlers may call the command. A client's call fails, and OpenAPI and the
+            console omit the command. By default, a command is internal if its name begins with an underscore, or if
+            it overrides an internal command.
 
     Example:
         class Counter(Machine):
@@ -344,7 +352,11 @@ def command(
                 return self.value
     """
     decorator = _CommandDecorator(
-        aliases=as_tuple(aliases), errors=as_tuple(errors), revision=revision, shard_by=shard_by
+        aliases=as_tuple(aliases),
+        errors=as_tuple(errors),
+        revision=revision,
+        shard_by=shard_by,
+        internal=internal,
     )
     return decorator if function is None else decorator(function)
 

@@ -21,7 +21,7 @@ from raftlog.machine import inheritance
 from raftlog.machine.contested_names import resolve_contested_names
 from raftlog.machine.errors import MachineError, collide_as_at_level_11, encode_error, is_declared
 from raftlog.machine.event import AnyEvent
-from raftlog.machine.method import Call, Method, as_transaction, calls_decoder
+from raftlog.machine.method import Call, CommandMethod, Method, as_transaction, calls_decoder
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.saving.attributes import ClassState, StoredAttribute
 from raftlog.machine.saving.marks import ByKey, marks_of, without_marks
@@ -510,6 +510,21 @@ def machine_methods(machine: type[Machine]) -> Mapping[str, Method[..., ..., Any
             else:
                 methods.pop(name, None)
     return methods
+
+
+def public_methods(machine: type[Machine]) -> Mapping[str, Method[..., ..., Any]]:
+    """Return the methods that clients may call: `machine_methods` without the internal commands."""
+
+    def is_internal(name: str) -> bool:
+        declared = (vars(cls).get(name) for cls in machine.__mro__)
+        options = (each.internal for each in declared if isinstance(each, CommandMethod))
+        return next((option for option in options if option is not None), name.startswith("_"))
+
+    return {
+        name: method
+        for name, method in machine_methods(machine).items()
+        if not (isinstance(method, CommandMethod) and is_internal(method.name))
+    }
 
 
 @cache

@@ -282,9 +282,9 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             self._expire_after(context, key, ttl)
         return True
 
-    @command(shard_by="key")
+    @command(shard_by="key", internal=True)
     def remove_expired_key(self, context: Context, key: str) -> None:
-        """Remove a key if it has expired. A timer calls this; clients do not need to."""
+        """Remove a key if it has expired. A timer calls this."""
         if key in self._expiring and context.monotonic >= self._expiring[key][0]:
             if key in self._items:
                 self._remove(context, key)
@@ -417,15 +417,15 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         self.__require_lease(lease)
         return self.__end_lease(context, lease)
 
-    @command
+    @command(internal=True)
     def kv_expire_lease(self, context: Context, lease: int) -> None:
-        """End a lease if it has expired. A timer calls this; clients do not need to."""
+        """End a lease if it has expired. A timer calls this."""
         if lease > 0 and lease in self.__leases and context.monotonic >= self.__leases[lease].deadline:
             self.__end_lease(context, lease)
 
-    @command
+    @command(internal=True)
     def kv_reclaim(self, context: Context) -> None:
-        """Free some deleted keys, and emit their `Changed` events. A timer calls this; clients do not need to."""
+        """Free some deleted keys, and emit their `Changed` events. A timer calls this."""
         if (view := self.__backlog) is None:
             return
         context.call_after(0, KeyValue.kv_reclaim, name=_RECLAIM_TIMER, keep_on_error=True)
@@ -710,9 +710,9 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         self.__erased[_digest(key)] = self._version + 1 if current is None else current.version
         return count
 
-    @command
+    @command(internal=True)
     def kv_trim_history(self, context: Context) -> None:
-        """Drop some versions that exceed the limits. A timer calls this; clients do not need to."""
+        """Drop some versions that exceed the limits. A timer calls this."""
         self.__trim_history(context)
 
     # The quota

@@ -5,7 +5,7 @@ from datetime import timedelta
 
 import pytest
 
-from raftlog import Context, Kind, check_machine, encode_call
+from raftlog import CallFailed, Context, Kind, check_machine, encode_call
 from raftlog.core.versions import HAS_TIMERS, Versions
 from raftlog.machine.applying.applier import Applier
 from statemachines.kv import Changed, IfValue, KeyValue, Mismatch, Put
@@ -85,7 +85,8 @@ async def test_watchers_see_a_key_expire_unless_it_was_replaced(world: Simulated
         await client.call(KeyValue.put, "deleted", b"")
         await client.call(KeyValue.set_ttl, "kept", None)
         await client.call(KeyValue.set_ttl, "prolonged", "1s")
-        await client.call(KeyValue.remove_expired_key, "expires")
+        with pytest.raises(CallFailed, match="is internal"):
+            await client.call(KeyValue.remove_expired_key, "expires")
         assert pending_timers(world) == 3
         async with client.subscribe(Changed) as changes:
             seen = aiter(changes)

@@ -14,7 +14,7 @@ from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.typed_machine import Machine, machine_methods
+from raftlog.machine.typed_machine import Machine, public_methods
 from raftlog.machine.values.validation import ConvertedValue
 
 _ATTEMPTS: Final = 50
@@ -32,7 +32,8 @@ class CallGenerator:
     """Generates calls in the encoding of `encode_call`. The same seed and results produce the same calls.
 
     Each generator favors some commands, so several short runs find more than one long run. Feed results back with
-    `add_result`, and later calls use values from them, such as ids.
+    `add_result`, and later calls use values from them, such as ids. Internal commands are omitted, as no client
+    can send them.
 
     Example:
         calls = CallGenerator(Shop, Random(7))
@@ -53,7 +54,7 @@ class CallGenerator:
             raise CannotGenerate(
                 f"{machine.__name__} takes bytes, so it has no annotations to generate calls from: {_ADVICE}"
             )
-        self._machine, methods = machine(), list(machine_methods(machine).values())
+        self._machine, methods = machine(), list(public_methods(machine).values())
         self._random = random
         self._known = KnownValues(machine, self._machine)
         self._values = ValueGenerator(random, self._known, wide=wide, ties=ties)
@@ -64,7 +65,7 @@ class CallGenerator:
         self.queries: list[Method[..., ..., Any]] = [method for method in methods if method.call.is_query]
         if not self.commands:
             raise CannotGenerate(
-                f"{machine.__name__} has no command to generate: write @command above a method"
+                f"{machine.__name__} has no command to generate: write @command above a method that is not internal"
             )
         self._weights = [1 if ties else random.choice((1, 2, 4, 8)) for _ in self.commands]
         self._last: bytes | None = None

@@ -47,7 +47,7 @@ from raftlog.machine.sandbox.scope import package_of
 from raftlog.machine.serialization import map_deep, split_call
 from raftlog.machine.state_kinds import access_to, traits_of
 from raftlog.machine.state_machine import ApplyStopped, Context, StateMachine
-from raftlog.machine.typed_machine import Machine, machine_methods, method_name_in
+from raftlog.machine.typed_machine import Machine, method_name_in, public_methods
 from raftlog.util.worker.fork import run_in_fork
 
 _PARSERS: Final = frozenset(("loads", "match", "search", "fullmatch", "literal_eval", "split", "find"))
@@ -111,7 +111,7 @@ class Coverage(msgspec.Struct):
 
     def warnings(self, machine: type[Machine]) -> list[str]:
         """Return warnings about commands that never succeeded, errors that were never raised, and dropped calls."""
-        commands = [method for method in machine_methods(machine).values() if not method.call.is_query]
+        commands = [method for method in public_methods(machine).values() if not method.call.is_query]
         never_succeeded = [method.call.where for method in commands if method.name not in self.answered]
         errors = {error.__name__ for method in commands for error in method.errors}
         never_raised = sorted(errors - traits_of(machine).implicit_errors - self.raised.keys())

@@ -2,16 +2,19 @@
 
 import sys
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 
-from raftlog.core.entry import Command
+from raftlog.core.entry import HANDLER, Command
 from raftlog.core.ids import Micros
 from raftlog.core.versions import FILLS_DEFAULTS, LEVEL
 from raftlog.machine.applying.class_versions import ClassVersions
+from raftlog.machine.call_signatures import name_in
 from raftlog.machine.command_catalog import known_parameters, unknown_part
 from raftlog.machine.result import Kind, Result, refusal, unknown_call_refusal
 from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import MACHINE, SESSIONS, StateMachine
-from raftlog.machine.typed_machine import Machine
+from raftlog.machine.typed_machine import Machine, machine_methods, public_methods
 from raftlog.util.text import describe_error
 
 _UPGRADE_RETRY_AFTER: Micros = 100_000
@@ -37,7 +40,8 @@ class CommandChecks:
         """Return a rejection for each command that must not enter the log, keyed by its position in `commands`.
 
         A command is rejected if it could stop some replicas: they may be unable to decode its body, or may not know
-        its command version yet. A command that is merely malformed passes, and gets BAD_COMMAND when it is applied.
+        its command version yet. An internal command is rejected unless a handler sends it; a timer's call is no
+        command of its own. A command that is merely malformed passes, and gets BAD_COMMAND when it is applied.
         """
         machine, version = self.machine_of(MACHINE), self._class_versions.version
         assert machine is not None, "every group has the user's machine"
@@ -47,11 +51,23 @@ class CommandChecks:
             for position, command in enumerate(commands)
             if command.machine != MACHINE or command.machine_version > version or len(command.body) >= size
         ]
-        return {
+        rejections = {
             position: rejection
             for position in suspects
             if (rejection := self.explain_rejection(commands[position])) is not None
         }
+        # The running class may be a predecessor, which the newest class replaces before these commands are applied.
+        names, public_starts = _internal_names(type(machine), self._class_versions.newest)
+        for position, command in enumerate(commands) if names else ():
+            if command.body[:2] in public_starts or command.machine != MACHINE or command.caller == HANDLER:
+                continue
+            if (name := name_in(command.body)) in names:
+                rejections[position] = refusal(
+                    Kind.BAD_COMMAND,
+                    f"{machine.name}.{name} is internal: only timers and handlers may call it. To let clients call "
+                    "it, declare it with @command(internal=False)",
+                )
+        return rejections
 
     def find_malformed(self, commands: Sequence[Command], level: int = LEVEL) -> list[int]:
         """Return the positions of the commands that match no method of the state machine's class.
@@ -108,6 +124,25 @@ class CommandChecks:
             if problem is None
             else unknown_call_refusal(Kind.BAD_COMMAND, problem, known_parameters(target, body))
         )
+
+
+@lru_cache(maxsize=256)
+def _internal_names(*machines: type[StateMachine]) -> tuple[frozenset[str], frozenset[bytes]]:
+    """Return the names and aliases of the classes' internal commands, and two-byte starts that none of their calls has.
+
+    The starts spare most calls a second decoding. They are the headers of a short array, and of a short name of
+    another length.
+    """
+    names = set[str]()
+    for machine in map(unwrapped_class, machines):
+        if issubclass(machine, Machine):
+            public = public_methods(machine)
+            internal = (method for name, method in machine_methods(machine).items() if name not in public)
+            names.update(name for method in internal for name in (method.name, *method.aliases))
+    lengths = set(range(32)) - {len(name.encode()) for name in names} if names else ()
+    return frozenset(names), frozenset(
+        bytes((0x90 + items, 0xA0 + size)) for items in range(16) for size in lengths
+    )
 
 
 def _decodes_with_defaults(machine: Machine, body: bytes) -> bool:

@@ -19,7 +19,7 @@ from raftlog.machine.json_form import Components
 from raftlog.machine.method import Method
 from raftlog.machine.older_json import named_arguments, older_schema_type
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.typed_machine import Machine, machine_methods
+from raftlog.machine.typed_machine import Machine, public_methods
 from raftlog.server.access import AccessRole
 from raftlog.server.http.call_runner import MAX_DEADLINE
 from raftlog.server.http.front_end import match_route, typed_routes
@@ -159,7 +159,7 @@ def openapi(machine: type[Machine], name: str = "") -> dict[str, Any]:
     A `name` is added as a prefix to paths, operation ids and schema names.
     """
     root, prefix = (f"{PREFIX}{name}", f"{name}.") if name else ("", "")
-    methods = machine_methods(machine).values()
+    methods = public_methods(machine).values()
     # Two types per method, so `schemas[2 * n]` describes method n's arguments and `schemas[2 * n + 1]` its result.
     types = [
         kind

@@ -9,7 +9,7 @@ from raftlog.machine.errors import MachineError, subclasses_of
 from raftlog.machine.json_calls import arguments_form, result_form
 from raftlog.machine.json_form import Components, Schema, class_form, error_form
 from raftlog.machine.method import Method
-from raftlog.machine.typed_machine import Machine, machine_methods
+from raftlog.machine.typed_machine import Machine, machine_methods, public_methods
 from raftlog.server.http.call_runner import (
     ALL_SHARDS,
     IDEMPOTENCY_KEY,
@@ -81,17 +81,17 @@ def typed_paths(
     """
     operations = [
         ("post", f"/v1/{method.name}", _call(method, components))
-        for method in machine_methods(machine).values()
+        for method in public_methods(machine).values()
     ]
     operations += [
         ("post", ALL_SHARDS + method.name, _call(method, components, all_shards=True))
-        for method in machine_methods(machine).values()
+        for method in public_methods(machine).values()
         if sharded
         and not (method.call.shard_rule and method.call.shard_rule.paths)  # a named key is never absent
     ]
     operations += [
         ("get", WATCH + method.name, _watch(method, components))
-        for method in machine_methods(machine).values()
+        for method in public_methods(machine).values()
         if method.call.is_query
     ]
     if machine.emits:

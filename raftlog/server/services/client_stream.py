@@ -220,6 +220,8 @@ class ClientStream:
 
     def _submit_commands(self, received: ReceivedFrame, first: int, commands: Sequence[Command]) -> None:
         commands = self._node.stamp(received.group, commands, received.signatures)
+        if self._permit is not None:  # before the checks, which trust a command that claims to be a handler's
+            commands = self._permit.authenticate(commands, may_be_forwarded=True)
         rejections = self._checks.command_refusals(received, commands)
         calls: Sequence[int] = range(first, first + len(commands))
         if rejections:
@@ -230,8 +232,6 @@ class ClientStream:
                 [first + position for position in accepted],
                 [commands[position] for position in accepted],
             )
-        if self._permit is not None:
-            commands = self._permit.authenticate(commands, may_be_forwarded=True)
         if commands:
             self._checks.record_calls(received, commands)
             self._node.submit(

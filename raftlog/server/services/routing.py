@@ -13,7 +13,7 @@ from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.sharding import NoShardKey, call_in, fits_any_shard, shard_of, why_wrong_shard
 from raftlog.machine.split_routing import serving_group
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.typed_machine import Machine, machine_methods
+from raftlog.machine.typed_machine import Machine, public_methods
 from raftlog.node import Node
 from raftlog.transport.client.consistency import Level, LevelKind
 
@@ -225,8 +225,8 @@ def match_events(names: Collection[str], kind: type[StateMachine]) -> bool:
 
 @cache
 def methods_of(kind: type[StateMachine]) -> Mapping[str, Method[..., ..., Any]]:
-    """Return the commands and queries of a state machine class, by name and alias."""
-    methods = machine_methods(kind).values() if issubclass(kind, Machine) else ()
+    """Return the commands and queries of a state machine class that clients may call, by name and alias."""
+    methods = public_methods(kind).values() if issubclass(kind, Machine) else ()
     return {name: method for method in methods for name in method.call.ids}
 
 

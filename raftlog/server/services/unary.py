@@ -20,7 +20,7 @@ from raftlog.machine.method import Method
 from raftlog.machine.older_json import decode_arguments, result_json
 from raftlog.machine.result import Kind, Result, result_too_large
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.typed_machine import Machine, machine_methods
+from raftlog.machine.typed_machine import Machine, public_methods
 from raftlog.node import Node
 from raftlog.pb import client_pb2 as pb
 from raftlog.server.access import AccessRole, Permit
@@ -215,7 +215,7 @@ def _methods(node: Node, name: str, permit: Permit | None) -> list[pb.MethodInfo
                     signature=signature_of(method),
                     summary=(method.__doc__ or "").strip().partition("\n")[0],
                 )
-                for method in machine_methods(machine.kind).values()
+                for method in public_methods(machine.kind).values()
             ]
     return methods
 

@@ -58,7 +58,7 @@ class Generated(Machine, emits=[Stored]):
     def {helper}(self, *values):
         return repr(exact(values))
 
-    @command(errors=[Rejected])
+    @command(errors=[Rejected], internal=False)
     def {command}(
         self, ctx: Context, {first}: First, {star}{second}: Second, fails: bool = False
     ) -> tuple[str, First, Second]:
