@@ -340,7 +340,8 @@ def command(
             that gets the arguments as attributes of one object, and returns a key or a list of keys.
         internal: whether only timers and handlers may call the command. A client's call fails, and OpenAPI and the
             console omit the command. By default, a command is internal if its name begins with an underscore, or if
-            it overrides an internal command.
+            it overrides an internal command. Other commands and unit tests can still call the method directly.
+            `check_machine` and `simulate` generate no calls of an internal command, but they run its timers.
 
     Example:
         class Counter(Machine):
