@@ -77,7 +77,7 @@ class Watchdog:
         if silent < ping_after:
             pause = min(ping_after - silent, until_stalled if until_stalled > 0 else ping_after / 2)
             return Verdict(max(pause, _MIN_PAUSE), is_stalled=is_stalled)
-        if self._pinged_at < heard_at:
+        if self._pinged_at <= heard_at:  # uvloop's clock counts milliseconds, and a response may take less
             self._pinged_at = now
             return Verdict(ping_after * _PING_GRACE, should_ping=True, is_stalled=is_stalled)
         pause = min(ping_after / 2, timeout - silent)

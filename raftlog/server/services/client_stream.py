@@ -128,6 +128,8 @@ class ClientStream:
                 tasks.create_task(self._write())
                 try:
                     await self._read()
+                    # A local link closes in both directions, so nobody waits for the queries that still run.
+                    self._presence.has_ended |= isinstance(self._link, LocalLink)
                 except LinkBroken:
                     self._presence.has_ended = True
                 except BadFrame as error:
