@@ -16,7 +16,7 @@
 - `snapshots`, `backup`: take and fetch snapshots; write, verify and restore backups.
 - `state_comparison`: compare the states of all replicas.
 - `certificates`: issue TLS certificates.
-- `local_cluster`, `node_process`: run a cluster as child processes.
+- `local_cluster`, `node_process`, `chosen_ports`: run a cluster as child processes.
 """
 
 from raftlog.admin.client import Absent, Forbidden, Operator, Refused, Unreachable

@@ -18,6 +18,7 @@ from typing import Self
 
 from raftlog.admin import Operator, StatusReply, Unreachable
 from raftlog.admin.bootstrap import CannotInitialise, plan_bootstrap, require_statuses, write_record
+from raftlog.admin.chosen_ports import ChosenPorts
 from raftlog.admin.codec import read_start
 from raftlog.admin.deployments import why_not_in_force, why_rejected
 from raftlog.admin.group_view import group_views, select_groups
@@ -126,7 +127,7 @@ class LocalCluster:
             flags: more flags for every `raftlog serve`, such as `("--election-timeout", "300ms")`, or in tests
                 `("--disk-factory", "module:callable")`, which opens the data directory in place of `LocalDisk`.
             front_end_port: the first node's port for the state machine's front end; each later node uses the next
-                port. 0: any free ports, which restarted nodes keep. None: there is no front end.
+                port. 0: any free ports, which a restart keeps if they are still free. None: there is no front end.
             own_front_ends: names of further state machines whose front ends get free ports of their own.
             http_port: like `front_end_port`, for the console and the HTTP API.
             accept_code: the value of `raftlog serve --accept-code`, such as `results`.
@@ -158,8 +159,7 @@ class LocalCluster:
         self._front_end_port = front_end_port
         self._http_port = http_port
         self.own_front_ends = sorted(own_front_ends)
-        self._free_ports: dict[tuple[str, str], int] = {}
-        """The ports that were chosen here, by node name and purpose."""
+        self._free_ports = ChosenPorts(self.directory)
         self._supervised = supervised
         self._on_event = on_event
         self._processes: list[NodeProcess] = []
@@ -719,11 +719,7 @@ class LocalCluster:
     def _address(self, entry: NodeEntry, purpose: str, first_port: int | None) -> str:
         if first_port != 0:
             return _numbered_address(first_port, entry)
-        while (entry.name, purpose) not in self._free_ports:
-            (port,) = reserve_ports(1)
-            if port not in self._free_ports.values() and f"{LOCALHOST}:{port}" not in self.addresses:
-                self._free_ports[entry.name, purpose] = port
-        return f"{LOCALHOST}:{self._free_ports[entry.name, purpose]}"
+        return f"{LOCALHOST}:{self._free_ports.port(f'{entry.name} {purpose}', self.addresses)}"
 
     async def _supervise(self) -> None:
         """Restart nodes that exit unexpectedly, with increasing backoff."""
