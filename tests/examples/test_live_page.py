@@ -12,6 +12,7 @@ from contextlib import contextmanager
 import pytest
 
 from jepsen_like.real.raft_cluster import raft_cluster
+from raftlog import Client
 from tests.raftlog.server.console.browser import browser, needs_browser
 from tests.support import ROOT
 
@@ -19,6 +20,7 @@ pytestmark = [pytest.mark.real, pytest.mark.slow, needs_browser]
 
 FOLDER = ROOT / "examples" / "live_page"
 MARKUP = "<img src=x onerror=alert(1)> & <b>why</b>?"
+_OBSERVE_MESSAGES = "(parse => void (JSON.parse = text => (window.received = parse(text))))(JSON.parse)"
 
 
 @contextmanager
@@ -70,3 +72,26 @@ async def test_the_page_follows_a_failover_and_shows_when_it_is_out_of_contact(n
             await page.click("▲")
             await page.shows("▲ 3", "ol")
             await page.shows("Live", "#status")
+
+
+@pytest.mark.asyncio
+async def test_a_press_counts_while_votes_arrive_and_a_double_click_asks_once(nodes):
+    with application(nodes.addresses) as (_, url):
+        async with browser() as page, Client(nodes.addresses) as client:
+            from questions import Questions
+
+            await page.go(url)
+            await page.shows("Live", "#status")
+            await page.type("input", "mine")
+            await page.run("[1, 2].forEach(() => document.querySelector('form button').click())")
+            await page.until("document.querySelector('input').value == '' && !!document.querySelector('li')")
+
+            box = await page.run("document.querySelector('li button').getBoundingClientRect().toJSON()")
+            mouse = {"button": "left", "clickCount": 1, "x": box["x"] + 5, "y": box["y"] + 5}
+            await page.run(_OBSERVE_MESSAGES)
+            await page.send("Input.dispatchMouseEvent", type="mousePressed", **mouse)
+            for _ in range(3):
+                await client.call(Questions.vote, "other")  # overtakes the pressed row
+            await page.until("window.received?.top?.[0][1] == 3")
+            await page.send("Input.dispatchMouseEvent", type="mouseReleased", **mouse)
+            await page.shows("▲ 3 other ▲ 2 mine", "ol")
