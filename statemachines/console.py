@@ -90,6 +90,6 @@ async def holders(page: ConsolePage) -> None:
             ]
             for name, lease, waiting in locks
         ),
-        empty="No lock is held.",
+        empty=f"No held lock begins with {prefix!r}." if prefix else "No lock is held.",
     )
     page.line(page.link("Next locks", prefix=prefix, after=locks[-1][0]) if len(locks) == _ROWS else None)

@@ -335,8 +335,8 @@ def _silent_voters(view: GroupView) -> Iterator[str]:
             if node.node_id in silent:
                 yield (
                     f"the leader {leader.name} gets no messages from {node.name}, which responds to this "
-                    "command: the cluster has one voter fewer meanwhile; check addresses and certificates, "
-                    "and the logs of both nodes"
+                    "command: the cluster has one voter fewer meanwhile; that is normal for a few seconds "
+                    "after a restart; if it lasts, check addresses and certificates, and the logs of both nodes"
                 )
 
 

@@ -59,8 +59,8 @@ class Day(NamedTuple):
     end: Micros
 
 
-def parse_time(text: str, now: datetime | None = None) -> Micros | Day:
-    """Return the microseconds since 1970 of a time, or the `Day` of a date. Without a zone, the host's zone applies.
+def parse_time(text: str, now: datetime | None = None, *, zone: str | None = None) -> Micros | Day:
+    """Return the microseconds since 1970 of a time, or the `Day` of a date. The default `zone` is the host's.
 
         >>> parse_time("2026-05-01 2:04 PM Europe/Paris") == parse_time("1777637040")
         True
@@ -77,7 +77,7 @@ def parse_time(text: str, now: datetime | None = None) -> Micros | Day:
         elif (unix := _unix_time(words)) is not None:
             parsed = unix
         else:
-            parsed = _calendar_time(words, now)
+            parsed = _calendar_time(words, now, zone)
         # Raises if the time is outside datetime's range.
         as_datetime(parsed.end if isinstance(parsed, Day) else parsed)
     except (ValueError, OverflowError, OSError) as error:
@@ -85,8 +85,8 @@ def parse_time(text: str, now: datetime | None = None) -> Micros | Day:
     return parsed
 
 
-def parse_datetime(text: str) -> datetime:
-    """Parse a time like the command line does. A date means its start, and the default zone is the host's.
+def parse_datetime(text: str, *, zone: str | None = None) -> datetime:
+    """Parse a time like the command line does. A date means its start. The default zone is `zone`, or the host's.
 
     These forms work: "2026-05-01 14:04", ISO 8601, "May 1, 2026 7:17 PM", "01.05.2026 14:04", "14:04" (today),
     "yesterday 7:17 PM", "6mo ago" (calendar months), and Unix time in seconds to nanoseconds. So do the output of
@@ -101,7 +101,7 @@ def parse_datetime(text: str) -> datetime:
     Raises:
         ValueError: the text is not a time, or is ambiguous.
     """
-    parsed = parse_time(text)
+    parsed = parse_time(text, zone=zone)
     return as_datetime(parsed.start if isinstance(parsed, Day) else parsed)
 
 
@@ -159,7 +159,7 @@ def _unix_time(text: str) -> Micros | None:
     return int((whole.zfill(10) + fraction).ljust(16, "0")[:16])
 
 
-def _calendar_time(text: str, now: datetime) -> Micros | Day:
+def _calendar_time(text: str, now: datetime, default_zone: str | None) -> Micros | Day:
     """Parse a date, a time of day or both, with optional time zones."""
     # Bring the forms without spaces into the ordinary one. A hyphen right after a date begins the time, not an offset.
     text = re.sub(r"(?:.*/)?([^/]*)\.backup\Z", r"\1", text, count=1) if text.endswith(".backup") else text
@@ -177,6 +177,8 @@ def _calendar_time(text: str, now: datetime) -> Micros | Day:
     zones, words = _split_zones(text)
     if clock is None and not words:
         raise ValueError(_FORMS)
+    if default_zone and not zones:
+        zones = [default_zone]
 
     midnight = datetime.combine(_date(words, now, zones[0] if zones else ""), time())
     if clock is None:

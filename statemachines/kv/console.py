@@ -1,17 +1,34 @@
 """The web console page of the key-value store."""
 
 import time
+from collections.abc import Sequence
+from datetime import datetime
+from hashlib import blake2b
 from itertools import pairwise
+from typing import Any
 
-from raftlog import CallFailed, ConsolePage, MachineError
+from raftlog import CallFailed, ConsolePage, MachineError, Method, has_shard_tag
 from statemachines.kv import MAX_TTL, Entry, IfVersion, KeyValue, Mismatch, NoHistory, NotKept, Put
 from statemachines.kv.moments import parse_moment
+from statemachines.kv.values import (
+    MAX_KEYS,
+    MAX_OPERATIONS,
+    Delete,
+    Deleted,
+    Difference,
+    RolledBack,
+    TxnResult,
+)
 
 _ROWS = 50
 _MAX_DIFF_PAGES = 200
+_MAX_DIFF_BYTES = 32 << 20
+_MAX_TRANSACTION_BYTES = 512 << 10
+"""Half of the limit for one call, which leaves room for the encoding."""
 _MAX_EDITABLE_CHARACTERS = 20_000
 _MAX_FIELD_BYTES = 1500
 """The max size of a value in a page's address. Servers limit a URL to about 8 KiB, and escapes triple its size."""
+_CHANGED_MEANWHILE = "Nothing was done: another client has changed a key meanwhile. Check it again."
 
 
 async def keys(page: ConsolePage) -> None:
@@ -41,12 +58,13 @@ async def keys(page: ConsolePage) -> None:
             KeyValue.revoke_lease,
         ],
     )
-    if (key := page.get("key")) is not None:
+    key = page.get("key")
+    if page.get("since") is not None:
+        await _render_changes(page, page.get("prefix") or "", key)
+        return
+    if key is not None:
         await _render_key(page, key)
         await _render_history(page, key)
-        return
-    if page.get("since") is not None:
-        await _render_changes(page, page.get("prefix") or "")
         return
     if lease := page.number("lease"):
         await _render_lease(page, lease)
@@ -90,17 +108,50 @@ async def keys(page: ConsolePage) -> None:
             errors={Mismatch: "This key exists already. Open it to edit its value."},
         ),
         # The root has no such button, and `delete_prefix` has no form, whose empty field would mean every key.
-        page.action(
-            "Delete this folder",
-            f"Delete {prefix!r} with its {_keys(count)}, including all subfolders? This cannot be undone.",
-            KeyValue.delete_prefix,
-            {"prefix": prefix},
-            destructive=True,
-            recheck=f"delete {count} keys",
-        )
-        if prefix.endswith("/") and count
-        else None,
+        await _delete_folder(page, prefix, count) if prefix.endswith("/") and count else None,
     )
+
+
+async def _delete_folder(page: ConsolePage, prefix: str, count: int) -> object:
+    """Return the action that deletes a folder, unless its keys change before the confirmation."""
+    if not page.may_write:
+        return None
+    if _spans_shards(page, prefix):
+        return "To delete this folder, choose a shard above: each shard has a part of its keys."
+    listing = await page.call(KeyValue.list_keys, prefix, limit=MAX_OPERATIONS, keys_only=True)
+    names = [entry.key for entry in listing.entries]
+    is_listed = listing.after is None and _fits_transaction(names)
+    count = len(names) if is_listed else count
+
+    def report(outcome: ConsolePage, result: TxnResult | int) -> None:
+        if isinstance(result, TxnResult):
+            result = sum(each.count for each in result.results if isinstance(each, Deleted))
+        outcome.line(f"Deleted {_keys(result)}.")
+
+    # Naming the keys also spares a key that arrives after the recheck. A larger folder fits no transaction.
+    return page.action(
+        "Delete this folder",
+        f"Delete {prefix!r} with its {_keys(count)}, including all subfolders? This cannot be undone.",
+        KeyValue.txn if is_listed else KeyValue.delete_prefix,
+        {"then": [Delete(name) for name in names]} if is_listed else {"prefix": prefix},
+        destructive=True,
+        recheck=f"delete {count} keys {_digest(names)}",
+        report=report,
+    )
+
+
+def _fits_transaction(names: Sequence[str], value_bytes: int = 0) -> bool:
+    """Return whether one transaction can have a condition and an operation for each of these keys."""
+    size = value_bytes + 2 * sum(len(name.encode()) for name in names)
+    return len(names) <= MAX_OPERATIONS and size <= _MAX_TRANSACTION_BYTES
+
+
+def _spans_shards(page: ConsolePage, prefix: str) -> bool:
+    return page.is_sharded and not has_shard_tag(prefix)
+
+
+def _digest(shown: object) -> str:
+    return blake2b(repr(shown).encode(), digest_size=16).hexdigest()
 
 
 def _breadcrumbs(page: ConsolePage, path: str) -> None:
@@ -204,6 +255,9 @@ def _edit_leased_key(page: ConsolePage, entry: Entry, value: bytes) -> object:
             "then": [Put(entry.key, text.encode(), lease=entry.lease)],
         },
         recheck=f"edit version {entry.version} with lease {entry.lease}",
+        report=lambda outcome, result: (
+            outcome.line("The value is saved.") if result.succeeded else outcome.error(_CHANGED_MEANWHILE)
+        ),
     )
 
 
@@ -237,7 +291,7 @@ async def _render_history(page: ConsolePage, key: str) -> None:
             change.version,
             "(deleted)" if change.value is None else change.value,
             page.time(None) if change.previous is None else change.previous.value,
-            page.link("Changes since", prefix=key, since=change.version - 1),
+            page.link("Changes since", key=key, since=change.version - 1),
         ]
         for change in history.changes
     )
@@ -253,22 +307,30 @@ async def _render_history(page: ConsolePage, key: str) -> None:
     )
 
 
-async def _render_changes(page: ConsolePage, prefix: str) -> None:
-    """Render how the keys with a prefix differ from an earlier version, with an action to roll them back."""
-    _breadcrumbs(page, prefix)
-    text = page.field("since", "Changes since a version or a time", keep={"prefix": prefix})
+async def _render_changes(page: ConsolePage, prefix: str, key: str | None) -> None:
+    """Render how one key, or else the keys with a prefix, differ from an earlier version, and offer a rollback."""
+    scope = {"prefix": prefix} if key is None else {"key": key}
+    _breadcrumbs(page, prefix if key is None else key)
+    if key is None and _spans_shards(page, prefix):
+        page.line("Each shard has its own history: choose a shard above to see its changes.")
+        return
+    text = page.field("since", "Changes since a version or a time", keep=scope)
+    after = page.get("after")
     try:
-        diff = await page.call(
-            KeyValue.diff_keys, prefix, parse_moment(text), after=page.get("after"), limit=_ROWS
-        )
-        for _ in range(_MAX_DIFF_PAGES):
-            if diff.differences or diff.after is None:
-                break
-            diff = await page.call(KeyValue.diff_keys, prefix, diff.since, after=diff.after, limit=_ROWS)
+        since = parse_moment(text, page.zone)
+        if key is None:
+            since, differences, is_complete = await _differences(page, prefix, since, None)
+            shown, is_last = differences, is_complete
+            if after is not None:
+                _, shown, is_last = await _differences(page, prefix, since, after)
+        else:
+            difference = await page.call(KeyValue.diff_key, key, since)
+            shown = differences = [] if difference is None else [difference]
+            is_last = is_complete = True
     except (ValueError, NoHistory, NotKept) as error:
         page.error(str(error))
         if isinstance(error, NotKept):
-            page.line(page.link("Changes since the oldest version", prefix=prefix, since=error.oldest))
+            page.line(page.link("Changes since the oldest version", **scope, since=error.oldest))
         return
     rows = (
         [
@@ -276,21 +338,75 @@ async def _render_changes(page: ConsolePage, prefix: str) -> None:
             *("(none)" if side is None else side.value for side in (each.old, each.new)),
             f"skips this {each.skipped} key" if each.skipped else "writes" if each.old else "deletes",
         ]
-        for each in diff.differences
+        for each in shown[:_ROWS]
     )
-    page.table(f"Changes since version {diff.since}", ["Key", "Then", "Now", "A rollback"], rows)
-    which = f"all keys that begin with {prefix!r}" if prefix else "all keys of the store"
+    start = f"version {since}" if isinstance(since, int) else text
+    page.table(f"Changes since {start}", ["Key", "Then", "Now", "A rollback"], rows)
+    has_more = len(shown) > _ROWS or (shown and not is_last)
     page.line(
-        None
-        if diff.after is None
-        else page.link("Next keys", prefix=prefix, since=diff.since, after=diff.after),
-        page.action(
-            "Roll back",
-            f"Give {which} their values of version {diff.since}, including keys that are not shown?",
-            KeyValue.roll_back_keys,
-            {"prefix": prefix, "to": diff.since},
-            destructive=True,
-        )
-        if diff.differences
-        else None,
+        page.link("Next keys", **scope, since=since, after=shown[:_ROWS][-1].key) if has_more else None,
+        _roll_back(page, prefix, key, since, differences)
+        if is_complete
+        else "There are too many keys to check them all here. Use raftlog kv rollback.",
+    )
+
+
+async def _differences(
+    page: ConsolePage, prefix: str, since: int | datetime, after: str | None
+) -> tuple[int, list[Difference], bool]:
+    """Return the version of `since`, the differences up to one instant, and whether those are all differences."""
+    differences, until, size = list[Difference](), None, 0
+    pages = 0
+    while True:
+        pages += 1
+        diff = await page.call(KeyValue.diff_keys, prefix, since, until, after=after)
+        since, until, after = diff.since, diff.until, diff.after
+        differences += diff.differences
+        size += sum(len(side.value) for each in diff.differences for side in (each.old, each.new) if side)
+        if after is None or len(differences) > MAX_KEYS or size > _MAX_DIFF_BYTES or pages == _MAX_DIFF_PAGES:
+            return since, differences, after is None and len(differences) <= MAX_KEYS
+
+
+def _roll_back(
+    page: ConsolePage, prefix: str, key: str | None, since: int | datetime, differences: Sequence[Difference]
+) -> object:
+    """Return the action that undoes these differences, unless they change before the confirmation."""
+    undone = [each for each in differences if not each.skipped]
+    puts = [Put(each.key, each.old.value) for each in undone if each.old]
+    deletes = [Delete(each.key) for each in undone if not each.old]
+    skipped = len(differences) - len(undone)
+    if not undone:
+        return f"A rollback would change nothing: it skips {_keys(skipped)}." if skipped else None
+
+    def report(outcome: ConsolePage, result: TxnResult | RolledBack) -> None:
+        if isinstance(result, RolledBack):
+            counts = result.written, result.deleted, result.skipped
+        elif result.succeeded:
+            counts = len(puts), len(deletes), skipped
+        else:
+            outcome.error(_CHANGED_MEANWHILE)
+            return
+        outcome.line("Wrote {}, deleted {} and skipped {}.".format(*map(_keys, counts)))
+
+    # A transaction also excludes a change after the recheck, but holds only so much.
+    versions = [(each.key, each.new.version if each.new else 0) for each in undone]
+    command: Method[..., ..., Any]
+    given: dict[str, object]
+    if _fits_transaction([each.key for each in undone], sum(len(put.value) for put in puts)):
+        conditions = [IfVersion(name, "==", version) for name, version in versions]
+        command, given = KeyValue.txn, {"conditions": conditions, "then": [*puts, *deletes]}
+    elif key is None:
+        command, given = KeyValue.roll_back_keys, {"prefix": prefix, "to": since}
+    else:
+        command, given = KeyValue.roll_back_key, {"key": key, "to": since}
+    which = f"the keys that begin with {prefix!r}" if prefix else "all keys of the store"
+    return page.action(
+        "Roll back",
+        f"Roll back {which if key is None else f'the key {key!r}'}? This writes {_keys(len(puts))}, "
+        f"deletes {_keys(len(deletes))} and skips {_keys(skipped)}.",
+        command,
+        given,
+        destructive=True,
+        recheck=f"roll back {_digest((versions, [each.old and each.old.version for each in undone]))}",
+        report=report,
     )

@@ -3,12 +3,11 @@
 import secrets
 import time
 from collections.abc import Iterable, Sequence
-from itertools import islice
 from typing import Any
 
 from raftlog import ConsolePage, SqlMachine, SqlScript, SqlStatement
 from statemachines.sql.errors import Writes
-from statemachines.sql.machine import Sql, Statement
+from statemachines.sql.machine import Rows, Sql, Statement
 from statemachines.sql.subscribers import INTERNAL_TABLES
 from statemachines.sql.transaction_steps import Step, StepAnswer, Transaction
 from statemachines.sql.values import Blob, Value, quoted
@@ -107,10 +106,13 @@ async def _table(page: ConsolePage, table: str) -> None:
 async def _statement(page: ConsolePage, sql: str) -> None:
     """Show the result of a query. For a write, show the effect of a dry run and ask for confirmation."""
     page.line(page.link("All tables"))
-    if len(list(islice(SqlScript.spans(sql), 2))) > 1:
-        _ask_confirmation(
-            page, sql, "These are several statements. They run in one transaction, all or none."
-        )
+    statements = _split(sql)
+    if len(statements) > 1:
+        if all(SqlStatement.of(each.sql).main_verb in ("select", "values") for each in statements):
+            _results(page, await page.call(Sql.select, statements))
+        else:
+            effect = "These are several statements. They run in one transaction, all or none."
+            _ask_confirmation(page, sql, effect)
         return
     try:
         answer = await page.call(Sql.ask, _transaction(), Step(sql))
@@ -162,11 +164,29 @@ def _ask_confirmation(page: ConsolePage, sql: str, effect: str) -> None:
             "Run it",
             question,
             Sql.execute,
-            {"statements": [Statement(sql)]},
+            {"statements": _split(sql)},
             destructive=not _only_adds(SqlStatement.of(sql)),
             recheck=effect,
+            report=_report,
         ),
     )
+
+
+def _split(sql: str) -> list[Statement]:
+    return [Statement(sql[start:end]) for start, end in SqlScript.spans(sql)]
+
+
+def _report(page: ConsolePage, results: Sequence[Rows]) -> None:
+    changes = sum(max(result.changes, 0) for result in results)
+    page.line(f"Committed. Changed rows: {changes:,}.", *(text for each in results for text in each.warnings))
+    _results(page, results)
+
+
+def _results(page: ConsolePage, results: Sequence[Rows]) -> None:
+    for number, result in enumerate(results, 1):
+        if result.columns:
+            title = f"Rows of statement {number}" if len(results) > 1 else "Rows"
+            _rows(page, f"{title}: {len(result.rows):,}", result.columns, result.rows)
 
 
 def _rows(page: ConsolePage, title: str, columns: Sequence[str], rows: Iterable[Sequence[Value]]) -> None:

@@ -33,7 +33,6 @@ from raftlog.server.console.page import (
     MAX_ROWS,
     OBJECTS,
     RECHECK,
-    Action,
     ConsolePage,
     Recheck,
     as_cell,
@@ -121,6 +120,8 @@ class PageRequest(msgspec.Struct, frozen=True):
     """The past moment to show; empty for the present."""
     parameters: dict[str, str] = {}
     """The parameters of the view, as set by its links and fields."""
+    zone: str | None = None
+    """The name of the browser's time zone."""
     method: str = ""
     given: str = "{}"
     typed: dict[str, str | None] = {}
@@ -215,44 +216,49 @@ class MachinePages:
         if page_request.at and not form.is_query:
             raise HttpRefused(400, "a past state is read-only: commands cannot run on it")
 
+        is_reported = False
+
         async def call() -> None:
+            nonlocal is_reported
             method = method_named(kind, form.name)
             try:
-                with user_code(FailureKind.INVALID, method.call.where, passes=(ValueError, RecursionError)):
-                    fixed_arguments, recheck = _split_recheck(page_request.given)
-                    arguments = _arguments(method, form, fixed_arguments, page_request.typed)
+                given, recheck = _split_recheck(page_request.given)
             except (ValueError, RecursionError) as error:
                 page.error(f"Nothing was done: {_reword_validation_error(error)}.")
                 return
             # The button relied on the state that the page showed. Rerun the view, and call what it offers now.
+            report = None
             if recheck is not None:
-                if (action := await self._current_action(request, machine, kind, recheck)) is None:
+                fresh = self._current_page(request, machine, recheck.parameters, page_request.zone)
+                if kind.console_view:
+                    await resolve_name(kind.console_view)(fresh)
+                action = next((action for state, action in fresh.actions if state == recheck.state), None)
+                if action is None:
                     page.error(
                         "Nothing was done: the data has changed since the page showed it. Check it again."
                     )
                     return
-                method, (fixed_arguments, _) = method_named(kind, action.method), _split_recheck(action.given)
-                arguments = _arguments(
-                    method, forms_of(kind)[method.name], fixed_arguments, page_request.typed
-                )
+                method, given = method_named(kind, action.method), action.given
+                report = fresh.reports.get(recheck.state)
+            try:
+                with user_code(FailureKind.INVALID, method.call.where, passes=(ValueError, RecursionError)):
+                    arguments = _arguments(method, forms_of(kind)[method.name], given, page_request.typed)
+            except (ValueError, RecursionError) as error:
+                page.error(f"Nothing was done: {_reword_validation_error(error)}.")
+                return
             if form.is_query:
                 value = await page.call(method, *arguments)
             else:
                 reject_preconditions(request)
                 value = await dispatch(request, machine, CallOptions.of(request), method, arguments)
-            show_value(page, f"{form.name} returned", value)
+            if report is None:
+                show_value(page, f"{form.name} returned", value)
+            else:
+                is_reported = True
+                report(page, value)
 
         await self._fill(page, machine, call, is_command=not form.is_query)
-        return json_response({"blocks": page.blocks})
-
-    async def _current_action(
-        self, request: web.Request, machine: TargetMachine, kind: type[Machine], recheck: Recheck
-    ) -> Action | None:
-        """Run the view again, and return the action that it now offers for the same state."""
-        fresh = self._current_page(request, machine, recheck.parameters)
-        if kind.console_view:
-            await resolve_name(kind.console_view)(fresh)
-        return next((action for state, action in fresh.actions if state == recheck.state), None)
+        return json_response({"blocks": page.blocks, "is_reported": is_reported})
 
     async def _parse_request(self, request: web.Request) -> tuple[TargetMachine, PageRequest, ConsolePage]:
         """Parse and authorize a request, and return its state machine, its body and an empty page.
@@ -276,15 +282,18 @@ class MachinePages:
                 partial(self._past.call, machine.name, page_request.at),
                 page_request.parameters,
                 machine_name=machine.name,
+                is_sharded=bool(machine.shards),
+                zone=page_request.zone,
                 ask_group=lambda name, /, *args, **kwargs: self._past.call(
                     name, page_request.at, *args, **kwargs
                 ),
             )
             return machine, page_request, page
-        return machine, page_request, self._current_page(request, machine, page_request.parameters)
+        page = self._current_page(request, machine, page_request.parameters, page_request.zone)
+        return machine, page_request, page
 
     def _current_page(
-        self, request: web.Request, machine: TargetMachine, parameters: Mapping[str, str]
+        self, request: web.Request, machine: TargetMachine, parameters: Mapping[str, str], zone: str | None
     ) -> ConsolePage:
         return ConsolePage(
             partial(_run_for_view, request, machine, _QUERY_SECONDS),
@@ -292,6 +301,8 @@ class MachinePages:
             may_write=request[PERMIT].why_denied_within(AccessRole.WRITE, machine.name) is None,
             replica=self._machines.replica(machine.name),
             machine_name=machine.name,
+            is_sharded=bool(machine.shards),
+            zone=zone,
             ask_group=partial(self._query_attached, request),
             record_groups=self._record_groups,
         )

@@ -33,6 +33,7 @@ OBJECTS = "$objects"
 RECHECK: Final = "$recheck"
 """The key of a `Recheck` in `Action.given`. No parameter can have this name."""
 _CELL_CHARACTERS = 200
+_OPENED_CELL_CHARACTERS = 10_000
 _TEXT_CHARACTERS = 100_000
 _NOTHING_CHANGED = re.compile(r"[;,.] nothing (was changed|of it was done)", re.IGNORECASE)
 _WORD_BOUNDARY = re.compile(r"(?<=[a-z0-9])(?=[A-Z])")
@@ -67,6 +68,8 @@ class Cell(msgspec.Struct, frozen=True, omit_defaults=True):
     """Empty, `number`, `faint` or `time`. The browser shows a `time` in its own time zone."""
     link: Mapping[str, str] | None = None
     action: Action | None = None
+    full: str = ""
+    """The longer text that the visitor can open, if `text` is truncated."""
 
 
 class ConsolePage:
@@ -104,6 +107,8 @@ class ConsolePage:
         may_write: bool = False,
         replica: StateMachine | None = None,
         machine_name: str = "",
+        is_sharded: bool = False,
+        zone: str | None = None,
         ask_group: Callable[..., Awaitable[Any]] | None = None,
         record_groups: Callable[[], Awaitable[Sequence[RecordGroupStatus]]] | None = None,
     ) -> None:
@@ -113,6 +118,10 @@ class ConsolePage:
         """
         self.machine_name = machine_name
         """The name of the page's state machine."""
+        self.is_sharded = is_sharded
+        """Whether the page is for all shards of a sharded state machine. The visitor can also choose one shard."""
+        self.zone = zone
+        """The name of the time zone in which the visitor sees times. Pass it to `parse_datetime` with a typed time."""
         self._ask_group = ask_group
         self._record_groups = record_groups
         self._ask = ask
@@ -130,6 +139,8 @@ class ConsolePage:
         self.blocks: list[dict[str, object]] = []
         self.actions: list[tuple[str | None, Action]] = []
         """Each action of the page with its `recheck`."""
+        self.reports: dict[str, Callable[[ConsolePage, Any], None]] = {}
+        """The `report` of actions, by their `recheck`."""
         self.internal: set[str] = set()
         """The names of the methods that get no form."""
         self.destructive: set[str] = set()
@@ -255,10 +266,7 @@ class ConsolePage:
 
     def text(self, title: str, value: str | bytes) -> None:
         """Add a titled block of multi-line text, truncated to 100,000 characters."""
-        text = _text_of(value, _TEXT_CHARACTERS)
-        self._add(
-            "text", title=printable(title), text="\n".join(map(printable, text.expandtabs(4).split("\n")))
-        )
+        self._add("text", title=printable(title), text=_lines_of(value, _TEXT_CHARACTERS))
 
     def error(self, sentence: str) -> None:
         """Add an error message to the page."""
@@ -287,6 +295,7 @@ class ConsolePage:
         destructive: bool = False,
         errors: Mapping[type[MachineError], str] | None = None,
         recheck: str | None = None,
+        report: Callable[[ConsolePage, Any], None] | None = None,
     ) -> Cell:
         """Return a button that asks the question and then calls the command. Visitors who may not write get none.
 
@@ -299,20 +308,27 @@ class ConsolePage:
                 the view runs again, and the action that has the same text then is called, with its current
                 command and `given`. If there is no such action, nothing is done. This is not atomic with the
                 command, so prefer a command that checks a version.
+            report: a function that gets an empty page and the command's result, and adds what has happened to
+                that page. It needs `recheck`.
         """
         if not self.may_write:
             return Cell("")
+        if report is not None:
+            if recheck is None:
+                raise TypeError("an action with `report` needs `recheck`, which finds the action again")
+            self.reports.setdefault(recheck, report)
         with suppress(TypeError, ValueError):  # the click reports an invalid argument
             if objects := encode_objects(command, given):
                 given = {name: value for name, value in given.items() if name not in objects} | {
                     OBJECTS: objects
                 }
-        if recheck is not None:
-            given = {**given, RECHECK: Recheck(recheck, self._parameters)}
         arguments = msgspec.json.encode(given).decode()
         sentences = {error.__name__: text for error, text in (errors or {}).items()}
         action = Action(printable(question), command.name, arguments, ask or {}, destructive, sentences)
         self.actions.append((recheck, action))
+        if recheck is not None:  # the rerun of the view supplies the arguments, which may be large
+            reference = msgspec.json.encode({RECHECK: Recheck(recheck, self._parameters)}).decode()
+            action = msgspec.structs.replace(action, given=reference)
         return Cell(label, action=action)
 
     @staticmethod
@@ -341,9 +357,15 @@ def as_cell(value: object) -> Cell:
         case "" | b"":
             return Cell("empty", "faint")
         case _:
-            return Cell(
-                printable(_text_of(value if isinstance(value, str | bytes) else str(value), _CELL_CHARACTERS))
-            )
+            value = value if isinstance(value, str | bytes) else str(value)
+            text = _text_of(value, _CELL_CHARACTERS)
+            is_cut = len(text) > _CELL_CHARACTERS
+            return Cell(printable(text), full=_lines_of(value, _OPENED_CELL_CHARACTERS) if is_cut else "")
+
+
+def _lines_of(value: str | bytes, max_length: int) -> str:
+    """Return a string or bytes as truncated, printable text that keeps its line breaks."""
+    return "\n".join(map(printable, _text_of(value, max_length).expandtabs(4).split("\n")))
 
 
 def _text_of(value: str | bytes, max_length: int) -> str:

@@ -88,7 +88,11 @@ def _response(request: web.BaseRequest, refused: HttpRefused) -> web.Response:
     if is_typed and refused.status == 503:
         response.headers["Retry-After"] = "1"
     if refused.status == 401:
-        response.headers["WWW-Authenticate"] = 'Basic realm="raftlog: any name, and a token as password"'
+        # With `Basic`, a browser would hold a script's request for its password dialog, and hide the rejection.
+        is_script = request.headers.get("Sec-Fetch-Dest") == "empty" and "Authorization" in request.headers
+        response.headers["WWW-Authenticate"] = (
+            "Bearer" if is_script else 'Basic realm="raftlog: any name, and a token as password"'
+        )
     return response
 
 

@@ -1,13 +1,19 @@
 // Renders the blocks that a state machine's view returns: tables, lines, texts and fields.
 
-import { make } from "./dom.js";
-import { moment } from "./units.js";
+import { $, make } from "./dom.js";
+import { inZone, moment } from "./units.js";
 
 /** `page` has `href(parameters)`, `open(parameters)` and `act(label, action)`. */
-function cell({ text, style = "", link, action }, page) {
+function cell({ text, style = "", link, action, full }, page) {
   if (action) return make("button", { type: "button", className: action.is_destructive ? "destructive" : "", onclick: () => page.act(text, action) }, text);
+  if (full && !link) return make("span", {}, text, " ", make("button", { type: "button", onclick: () => openCell(full) }, "Open"));
   const shown = style === "time" ? moment(new Date(text)) : text;
   return link ? make("a", { className: style, href: page.href(link) }, shown) : make("span", { className: style }, shown);
+}
+
+function openCell(full) {
+  $("#cell pre").textContent = full;
+  $("#cell").showModal();
 }
 
 function table({ title, columns, rows, empty }, page) {
@@ -45,7 +51,7 @@ const KINDS = {
   field,
   line: ({ cells }, page) => make("p", { className: "line" }, ...cells.map((each) => cell(each, page))),
   text: ({ title, text }) => make("div", {}, make("h3", {}, title), make("pre", {}, text || make("i", { className: "faint" }, "empty"))),
-  error: ({ text }) => make("p", { className: "error", role: "alert" }, text),
+  error: ({ text }) => make("p", { className: "error", role: "alert" }, inZone(text)),
 };
 
 export const block = (content, page) => KINDS[content.kind](content, page);

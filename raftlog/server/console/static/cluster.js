@@ -1,7 +1,7 @@
 // The cluster page: members and state machines, with administrators' actions.
 
-import { $, ask, confirmed, failure, make, note, showAll, withCode } from "./dom.js";
-import { bytes, count } from "./units.js";
+import { $, ask, confirmed, failure, make, note, noteProgress, showAll, withCode } from "./dom.js";
+import { bytes, count, inZone } from "./units.js";
 
 // A label that ends in # marks a numeric column.
 const MEMBER_CELLS = ["", "Behind#", "Applied#", "Snapshot#", "Log#", "Free on disk#", "Release", "Address"];
@@ -116,7 +116,7 @@ async function actOnMachine(action, { machine }) {
 }
 
 async function send(action, target) {
-  note(`${ACTIONS[action]}: in progress…`);
+  noteProgress(ACTIONS[action]);
   try {
     note((await ask(action, {}, target)).done);
   } catch (error) {
@@ -131,6 +131,6 @@ export function showCluster(state) {
   showMachines(state);
   showAll($("#may-stop"), state.may_stop ? [state.may_stop] : [], (sentence) => make("li", {}, ...withCode(sentence)));
   showAll($("#moves"), state.moves ?? [], (sentence) => make("li", {}, ...withCode(sentence)));
-  showAll($("#code-in-force"), state.code, (sentence) => make("li", {}, sentence));
-  showAll($("#figures"), state.figures, (sentence) => make("li", {}, sentence));
+  showAll($("#code-in-force"), state.code, (sentence) => make("li", {}, inZone(sentence)));
+  showAll($("#figures"), state.figures, (sentence) => make("li", {}, inZone(sentence)));
 }

@@ -2,35 +2,49 @@
 
 import { consoleOf, showCluster } from "./cluster.js";
 import { $, Refused, ask, make, showAll, showOptions, text, withCode } from "./dom.js";
-import { place, refreshMachine, showMachine } from "./machine.js";
+import { MAX_DELAY, place, refreshMachine, showMachine, showShard, showViewAge } from "./machine.js";
 import { secondsWanted, showPlots } from "./plots.js";
-import { clock } from "./units.js";
+import { clock, inZone, zone } from "./units.js";
 
 let last = null;
+let lastAt = Date.now();
+let health = { kind: "", label: "Connecting…" };
+
+/** Show the cluster's health, unless a part of the page is too old to vouch for it. */
+function showBadge() {
+  const isSilent = last !== null && Date.now() - lastAt > MAX_DELAY + 1000;
+  const isHeld = [...document.querySelectorAll(".held")].some((part) => part.checkVisibility());
+  const isOld = (showViewAge() || isSilent || isHeld) && health.kind !== "bad";
+  document.body.classList.toggle("silent", isSilent || Boolean(health.isFailure));
+  $("#health").className = `health ${isOld ? "fair" : health.kind}`;
+  text("#health", isOld ? `Out of date${isSilent ? `: the state at ${clock(last.now)}` : ""}` : health.label);
+  text("#zone", `Times are in ${zone()}`);
+}
 
 function showProblems(lines, links = []) {
   $("#problems").hidden = lines.length === 0;
   showAll($("#problems ul"), [...lines.map((line) => ({ line })), ...links], ({ line, href }) =>
-    make("li", {}, ...(href ? [make("a", { href }, line)] : withCode(line))),
+    make("li", {}, ...(href ? [make("a", { href }, line)] : withCode(inZone(line)))),
   );
 }
 
 function showHealth(state) {
   const good = state.healthy && state.problems.length === 0;
-  $("#health").className = `health ${good ? "good" : state.healthy ? "fair" : "bad"}`;
-  text("#health", state.healthy ? (good ? "Serving" : "Serving, with warnings") : "Not serving");
+  health = state.healthy ? { kind: good ? "good" : "fair", label: good ? "Serving" : "Serving, with warnings" } : { kind: "bad", label: "Not serving" };
   $("#problems").className = state.healthy ? "fair" : "";
   showProblems(state.verdict ? [state.verdict, ...state.problems] : state.problems);
 }
 
 function showSilence(error) {
-  $("#health").className = "health bad";
-  text("#health", "No response");
+  const isRefused = error instanceof Refused;
+  health = { kind: "bad", label: error.isDenied ? "Access denied" : isRefused ? "Not available" : "No response", isFailure: true };
+  const node = last?.self ?? "This node";
+  const advice = error.isDenied ? " Reload the page to enter another token." : "";
   const since = last ? ` This page shows the state at ${clock(last.now)}.` : "";
   const others = (last?.nodes ?? []).filter((node) => consoleOf(node) && node.node !== last.self);
   $("#problems").className = "";
   showProblems(
-    [`${last?.self ?? "This node"} does not respond.${error instanceof Refused ? ` ${error.message}` : ""}${since}`],
+    [`${node} ${isRefused ? `rejects the request. ${error.message}${advice}` : "does not respond."}${since}`],
     others.map((node) => ({ line: `Open the console of ${node.node}`, href: consoleOf(node) })),
   );
 }
@@ -63,9 +77,8 @@ async function refresh() {
   const { machine } = place();
   const seconds = machine ? 0 : secondsWanted();
   const state = await ask("state", { machine: machine || $("#entries-machine").value, seconds }, null, 12).catch(showSilence);
-  document.body.classList.toggle("silent", !state);
   if (!state || machine !== place().machine) return;
-  last = state;
+  [last, lastAt] = [state, Date.now()];
   showTabs(state, machine);
   showHealth(state);
   showEntries(state);
@@ -85,10 +98,14 @@ function showPlace() {
 
 addEventListener("hashchange", () => (showPlace(), refresh()));
 $("#entries-machine").onchange = $("#span").onchange = refresh;
-$("#shard").onchange = () => (location.hash = `#/${$("#shard").value}`);
+$("#shard").onchange = () => showShard($("#shard").value);
 $("#notice button").onclick = () => ($("#notice").hidden = true);
 $("#confirm-cancel").onclick = () => $("#confirm").close("no");
 
+addEventListener("visibilitychange", showBadge);
+setInterval(showBadge, 200);
+
+showBadge();
 showPlace();
 while (true) {
   if (!document.hidden) await refresh();

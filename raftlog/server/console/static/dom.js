@@ -22,11 +22,14 @@ const FOCUSABLE = "a, button, input, select, textarea, summary, [tabindex]";
 
 /**
  * Give `parent` one child per item, rebuilding only the children whose items changed. This preserves typed text,
- * and moves keyboard focus to the same place in a rebuilt child. `force` rebuilds even where text is selected.
+ * and moves keyboard focus to the same place in a rebuilt child. Selected text holds changes back, and `parent` then
+ * has the class `held`. `force` rebuilds even where text is selected.
  */
 export function showAll(parent, items, makeChild, force = false) {
   const selection = getSelection();
-  if (!force && !selection.isCollapsed && parent.contains(selection.anchorNode)) return;
+  const isCurrent = () => parent.children.length === items.length && items.every((item, at) => shown.get(parent.children[at]) === JSON.stringify(item));
+  const isHeld = !force && !selection.isCollapsed && parent.contains(selection.anchorNode) && !isCurrent();
+  if (parent.classList.toggle("held", isHeld)) return;
   items.forEach((item, number) => {
     const old = parent.children[number];
     const content = JSON.stringify(item);
@@ -62,6 +65,12 @@ export function note(sentence, bad = false) {
   if (!bad) noteEnds = setTimeout(() => ($("#notice").hidden = true), 8000);
 }
 
+/** Say that an action runs, until `note` shows its outcome. */
+export function noteProgress(label) {
+  note(`${label}: in progress…`);
+  clearTimeout(noteEnds);
+}
+
 /** Show a confirmation dialog with extra elements, and return whether the button `yes` was pressed. */
 export async function confirmed(question, { yes, destructive = false }, ...details) {
   const dialog = $("#confirm");
@@ -76,7 +85,12 @@ export async function confirmed(question, { yes, destructive = false }, ...detai
 }
 
 /** An error response from the node. */
-export class Refused extends Error {}
+export class Refused extends Error {
+  constructor(message, status) {
+    super(message);
+    this.isDenied = status === 401 || status === 403;
+  }
+}
 
 /** Send a request to the node: POST if there is a body, otherwise GET. */
 export async function ask(path, parameters, body, seconds = 320) {
@@ -85,7 +99,7 @@ export async function ask(path, parameters, body, seconds = 320) {
   const url = new URL(`console/${path}?${new URLSearchParams(parameters)}`, location.origin + location.pathname);
   const answer = await fetch(url, { ...post, signal: AbortSignal.timeout(seconds * 1000) });
   const said = await answer.json();
-  if (!answer.ok) throw new Refused(sentence(said.error));
+  if (!answer.ok) throw new Refused(sentence(said.error), answer.status);
   return said;
 }
 

@@ -1,7 +1,7 @@
 // Builds a form for each method of a state machine.
 
 import { block } from "./blocks.js";
-import { confirmed, failure, make, withCode } from "./dom.js";
+import { confirmed, make, withCode } from "./dom.js";
 
 const isText = (field) => ["text", "bytes"].includes(field.kind);
 
@@ -25,7 +25,7 @@ export function control(field, initial) {
   const label = make("label", {}, make("span", {}, field.name, " ", make("small", {}, field.hint)), input);
   // Empty text is a value, so null has a checkbox of its own.
   const offersNull = isText(field) && field.may_be_null && !field.has_default && initial === undefined;
-  const isNull = make("input", { type: "checkbox", onchange: () => (input.disabled = isNull.checked) });
+  const isNull = make("input", { type: "checkbox", name: `${field.name} is null`, onchange: () => (input.disabled = isNull.checked) });
   // A browser turns every line ending into \n. Undo that, as far as the initial text tells how.
   const normalized = input.value;
   const hasCrLf = initial?.includes("\r\n") && !/\r(?!\n)|(?<!\r)\n/.test(initial);
@@ -49,7 +49,7 @@ function written(method, typed) {
   return `${method.name}(${given.join(", ")})`;
 }
 
-/** `page` has `machine` and `call(method, given, typed)`, which gives blocks. */
+/** `page` has `machine` and `call(method, given, typed)`, which gives `{ blocks }`. */
 export function methodForm(method, page) {
   const controls = method.fields.map((field) => control(field));
   const button = make("button", { className: `primary${method.is_destructive ? " destructive" : ""}`, disabled: Boolean(method.refusal) }, method.is_query ? "Query" : "Run");
@@ -63,7 +63,8 @@ export function methodForm(method, page) {
     const yes = { yes: "Run", destructive: method.is_destructive };
     if (!method.is_query && !(await confirmed(question, yes, make("pre", {}, written(method, typed))))) return;
     form.ariaBusy = "true";
-    const blocks = await page.call(method.name, "{}", typed).catch((error) => [{ kind: "error", text: failure(error) }]);
+    answer.replaceChildren(make("p", { className: "faint" }, "In progress…"));
+    const { blocks } = await page.call(method.name, "{}", typed);
     form.ariaBusy = null;
     answer.replaceChildren(...blocks.map((each) => block(each, page)));
   };
@@ -76,5 +77,24 @@ export function methodForm(method, page) {
     make("span", { className: "faint" }, ...first),
   );
   const about = further.map((parts) => make("p", { className: "about" }, ...parts));
-  return make("details", { id: `method-${method.name}`, open: method.open }, summary, ...about, form);
+  const details = make("details", { id: `method-${method.name}`, open: method.open }, summary, ...about, form);
+  keepDraft(details, `${location.pathname} ${page.machine} ${method.name}`);
+  return details;
+}
+
+/** Keep a form open and filled in when the tab is reloaded, or when new code rebuilds the form. */
+function keepDraft(details, key) {
+  const inputs = [...details.querySelectorAll("[name]")];
+  const property = (input) => (input.type === "checkbox" ? "checked" : "value");
+  const draft = JSON.parse(sessionStorage.getItem(key)) ?? { open: details.open, values: {} };
+  details.open = draft.open;
+  for (const input of inputs.filter(({ name }) => Object.hasOwn(draft.values, name))) {
+    input[property(input)] = draft.values[input.name];
+    input.onchange?.();
+  }
+  details.ontoggle = details.oninput = ({ type, target }) => {
+    draft.open = details.open;
+    if (type === "input") draft.values[target.name] = target[property(target)];
+    sessionStorage.setItem(key, JSON.stringify(draft));
+  };
 }

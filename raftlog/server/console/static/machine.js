@@ -1,13 +1,15 @@
 // A state machine's page: its view, now or at a past moment, and forms for its methods.
 
 import { block } from "./blocks.js";
-import { $, Refused, ask, confirmed, failure, make, note, showAll, text, withCode } from "./dom.js";
+import { $, Refused, ask, confirmed, failure, make, note, noteProgress, showAll, text, withCode } from "./dom.js";
 import { control, methodForm, typedIn } from "./forms.js";
-import { moment } from "./units.js";
+import { clock, inZone, moment, zone } from "./units.js";
 
 const [FEW_METHODS, MANY_METHODS] = [4, 20];
 // Milliseconds between view refreshes. A view may use at most a tenth of the node's time.
 const [LEAST_PAUSE, MOST_PAUSE] = [1000, 20_000];
+// Milliseconds for which a response may be pending before the page says that it is out of date.
+export const MAX_DELAY = 3000;
 
 /** Parse the location `#/MACHINE/MOMENT?PARAMETERS`. Without MACHINE it is the cluster page; without MOMENT, now. */
 export function place() {
@@ -26,20 +28,30 @@ function go(changes) {
   else location.hash = target;
 }
 
+/** Show the same page and moment of another shard. */
+export const showShard = (machine) => go({ machine });
+
 let actionFields = {};
+let isActing = false;
 const page = {
   get machine() {
     return place().machine;
   },
   href: (parameters) => href({ ...place(), parameters }),
-  open: (parameters) => go({ parameters }),
+  open(parameters) {
+    $("#outcome").hidden = true;
+    go({ parameters });
+  },
   async call(method, given, typed) {
     const { machine, at } = place();
-    const { blocks } = await ask("call", { machine }, { at, method, given, typed });
+    const response = await ask("call", { machine }, { at, zone: zone(), method, given, typed }).catch((error) => ({
+      blocks: [{ kind: "error", text: failure(error) }],
+    }));
     if (refreshes) showMachine();
-    return blocks;
+    return response;
   },
   async act(label, action) {
+    if (isActing) return;
     const { machine } = place();
     const fields = (actionFields[action.method] ?? []).filter((field) => Object.hasOwn(action.ask, field.name));
     const controls = fields.map((field) => control(field, action.ask[field.name]));
@@ -47,22 +59,42 @@ const page = {
     const yes = { yes: label, destructive: action.is_destructive };
     let errors = [];
     while ((await confirmed(action.question, yes, ...elements, ...errors)) && place().machine === machine) {
-      const blocks = await page.call(action.method, action.given, typedIn(controls)).catch((error) => [{ kind: "error", text: failure(error) }]);
+      $("#outcome").hidden = true;
+      noteProgress(label);
+      isActing = true;
+      const { blocks, is_reported } = await page.call(action.method, action.given, typedIn(controls));
+      isActing = false;
       const error = blocks.find((each) => each.kind === "error");
       if (!error) {
-        note(`${label}: done.`);
+        showOutcome(label, blocks, is_reported);
         if (!refreshes) go({ parameters: {} }); // or the page would offer the same again
         return;
       }
       if (Object.hasOwn(action.errors, error.name)) error.text = `The command was rejected, and nothing was changed. ${action.errors[error.name]}`;
-      note(error.text, true);
+      note(inZone(error.text), true);
       if (controls.length === 0) return refreshes || showMachine(true);
       errors = [block(error)]; // what was typed is not lost
     }
   },
 };
 
+/** Show what an action has done: sentences and a plain result in the note, and the rest above the view. */
+function showOutcome(label, blocks, isReported) {
+  const isPlain = (each) => !isReported && each.kind === "text";
+  const sentences = blocks.flatMap((each) => {
+    if (isPlain(each)) return each.text === "null" ? [] : `${each.title} ${each.text}.`;
+    return each.kind === "line" ? each.cells.map((cell) => cell.text) : [];
+  });
+  note([`${label}: done.`, ...sentences].join(" "));
+  text("#outcome-title", `${label}: the result at ${clock(Date.now() / 1000)}`);
+  $("#outcome-blocks").replaceChildren(...blocks.map((each) => block(each, page)));
+  $("#outcome").hidden = blocks.every(isPlain);
+}
+
 let asked = 0;
+let pendingSince = Infinity;
+let readAt = null;
+let hasError = false;
 let dueAt = 0;
 let refreshes = false;
 let shown = {};
@@ -73,9 +105,12 @@ export async function showMachine(wanted = false) {
   const number = ++asked;
   const began = Date.now();
   dueAt = Infinity;
+  pendingSince = Math.min(pendingSince, began);
   if (wanted) begin(machine, at);
-  const view = await ask("view", { machine }, { at, parameters }).catch((error) => ({ error }));
+  const view = await ask("view", { machine }, { at, zone: zone(), parameters }).catch((error) => ({ error }));
   if (number !== asked) return;
+  pendingSince = Infinity;
+  hasError = Boolean(view.error);
   $("#view").ariaBusy = null;
   refreshes = view.refreshes ?? !at;
   const hasFailed = view.error || view.blocks.some((each) => each.kind === "error");
@@ -86,15 +121,19 @@ export async function showMachine(wanted = false) {
   if (view.error) return text("#view-error", `This page cannot be shown. ${view.error instanceof Refused ? view.error.message : "The node does not respond."}`);
   const { forms } = view;
   actionFields = view.action_fields;
-  if (machine !== shown.machine) $("#all-methods").open = forms.length <= MANY_METHODS;
+  const isNew = machine !== shown.machine;
   shown = { machine, at };
   text("#class", `${view.class}, version ${view.version}`);
   showAll($("#description"), [view.description], (sentence) => make("span", {}, ...withCode(sentence)), true);
   text("#methods-title", `Methods: ${forms.length}`);
-  if (wanted || !$("#confirm").open) showAll($("#view"), view.blocks.map((each) => ({ ...each, at })), (each) => block(each, page), wanted);
+  if (wanted || !$("#confirm").open) {
+    showAll($("#view"), view.blocks.map((each) => ({ ...each, at })), (each) => block(each, page), wanted);
+    if (!$("#view").classList.contains("held")) readAt = began;
+  }
   const refusal = at ? "The past cannot be changed." : view.may_write ? null : "This command needs the role write.";
   const methods = forms.map((form) => ({ ...form, refusal: form.is_query ? null : refusal, open: forms.length <= FEW_METHODS && !form.is_query }));
   showAll($("#methods"), methods, (method) => methodForm(method, page), wanted);
+  if (isNew) $("#all-methods").open = forms.length <= MANY_METHODS || Boolean($("#methods details[open]"));
   $("#methods-section").hidden = methods.length === 0;
 }
 
@@ -102,6 +141,8 @@ export async function showMachine(wanted = false) {
 function begin(machine, at) {
   if (machine !== shown.machine || at !== shown.at) {
     shown = {};
+    readAt = null;
+    $("#outcome").hidden = true;
     $("#view").replaceChildren(make("p", { className: "faint" }, at ? "Reading the archive…" : "Loading…"));
     $("#methods").replaceChildren();
     $("#methods-section").hidden = true;
@@ -117,6 +158,17 @@ function begin(machine, at) {
   $("#view").ariaBusy = "true";
 }
 
+/** Say when the view was read, unless it is current. Return whether it is late for a refresh. */
+export function showViewAge() {
+  const { machine, at } = place();
+  const isShown = Boolean(machine) && !at && readAt !== null;
+  const isLate = isShown && (hasError || Date.now() - Math.min(pendingSince, dueAt) > MAX_DELAY);
+  const isSeldom = !refreshes || Date.now() - readAt > 2 * MAX_DELAY;
+  $("#view-age").hidden = !isShown || !(isLate || isSeldom);
+  if (isShown) text("#view-age", `This view shows the state at ${clock(readAt / 1000)}${refreshes ? "" : ", and does not refresh"}.`);
+  return isLate;
+}
+
 export function refreshMachine(state) {
   $("#moment").hidden = !state.may_act || state.archives.length === 0;
   if (Date.now() >= dueAt) showMachine();
@@ -129,4 +181,5 @@ $("#moment").onsubmit = (event) => {
 $("#moment input").onfocus = ({ target }) => {
   target.value ||= moment(new Date(Date.now() - 60_000)).replace(" ", "T");
 };
+$("#outcome button").onclick = () => ($("#outcome").hidden = true);
 $("#past button").onclick = () => go({ at: "" });

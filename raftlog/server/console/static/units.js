@@ -22,6 +22,19 @@ export function ago(seconds) {
   return seconds < 5400 ? `${Math.round(seconds / 60)} min ago` : `${Math.round(seconds / 3600)} h ago`;
 }
 
+/** The name of the browser's time zone, in which the console shows and reads all times. */
+export const zone = () => Intl.DateTimeFormat().resolvedOptions().timeZone;
+
 /** Date and time in the browser's zone: 2026-05-01 14:04:00. */
 export const moment = (date) => date.toLocaleString("sv");
 export const clock = (seconds) => moment(new Date(seconds * 1000)).slice(-8);
+
+// The forms in which a node writes a time into a message, each with its offset from UTC.
+const TIMES = [
+  /(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d)(?:\.\d{3}([+-]\d\d:\d\d)| UTC\b(?![+-]))/g,
+  /[A-Z][a-z]+day (\d+ [A-Z][a-z]+ \d{4} \d\d:\d\d:\d\d)(?:\.\d+)? (?:[A-Za-z]+ \((?=UTC))?UTC([+-]\d\d:\d\d)?\)?/g,
+];
+
+/** Rewrite the times in a node's message, but not in stored data, in the browser's zone. */
+export const inZone = (message) =>
+  TIMES.reduce((text, form) => text.replace(form, (_, time, offset = "") => moment(new Date(`${time} UTC${offset}`))), message);

@@ -7,11 +7,13 @@ import pytest
 import pytest_asyncio
 
 from raftlog.admin.bootstrap import InitialCluster
+from raftlog.admin.local_cluster import LocalCluster
 from raftlog.client import Client
 from raftlog.client.cluster_file import reserve_ports
 from raftlog.core.settings import Settings
 from raftlog.server import Address, Server
 from statemachines.kv import KeyValue
+from tests.raftlog.server.access.support import change_list, guarded
 from tests.raftlog.server.console.browser import Page, browser, needs_browser
 from tests.support.polling import until
 from tests.support.servers import HERE, options
@@ -98,6 +100,28 @@ async def test_the_console_shows_and_controls_the_cluster(page: Page, tmp_path: 
         await rest.aclose()
         await page.shows("n1 does not respond", "#problems")
         assert await page.run("import('./units.js').then(units => units.duration(0.9999))") == "1 s"
+
+
+@pytest.mark.slow
+async def test_an_open_tab_recovers_when_a_local_cluster_restarts(page: Page, tmp_path: Path) -> None:
+    async with LocalCluster(tmp_path, nodes=1, http_port=0) as cluster:
+        await cluster.until_serving()
+        await page.go(f"{cluster.urls[0]}/")
+        await page.shows("Serving", "#health")
+    await page.shows("No response", "#health")
+    async with LocalCluster(tmp_path, http_port=0):
+        await page.shows("Serving", "#health")
+
+
+@pytest.mark.slow
+async def test_a_revoked_token_is_told_apart_from_a_silent_node(page: Page, tmp_path: Path) -> None:
+    await page.send("Security.setIgnoreCertificateErrors", ignore=True)
+    async with guarded(tmp_path) as server:
+        await page.go(f"https://any:reader@{server.http_address}/")
+        await page.shows("Serving", "#health")
+        change_list(server, tmp_path, reader=[])
+        await page.shows("Access denied", "#health")
+        assert "does not respond" not in await page.run("document.body.innerText")
 
 
 @pytest.mark.medium

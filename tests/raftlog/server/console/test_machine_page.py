@@ -8,6 +8,7 @@ import time
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from zoneinfo import ZoneInfo
 
 import pytest
 import pytest_asyncio
@@ -15,7 +16,9 @@ from pydantic import BaseModel, Field
 
 from raftlog import Client, ConsolePage, Machine, MachineError, command, query
 from raftlog.client.cluster_file import reserve_ports
+from raftlog.client.engine.watchdog import Verdict, Watchdog
 from raftlog.server import Address
+from raftlog.server.console import machine_page
 from statemachines.kv import HistoryLimits, KeyValue, Put
 from statemachines.lock import Locks
 from statemachines.queue import Queue
@@ -182,6 +185,7 @@ async def console(tmp_path_factory):
 async def opened(console, place):
     """The page of a state machine, on a phone. In the end, no text has become markup."""
     page, _, server = console
+    await page.run("location.protocol == 'about:' || sessionStorage.clear()")
     await page.go(f"http://{server.http_address}/#/{place}")
     await page.shows("Serving", "#health")
     yield console
@@ -310,7 +314,7 @@ async def test_a_change_is_rolled_back_and_erased(console):
         await page.shows("Previous value")
         await page.click("Changes since", "#view")
         await page.shows("A rollback")
-        await act(page, "Roll back", "begin with 'past'")
+        await act(page, "Roll back", "the key 'past'")
         await page.shows("None.")
         stored = await client.call(KeyValue.get, "past")
         assert stored.value == b"good"
@@ -320,6 +324,129 @@ async def test_a_change_is_rolled_back_and_erased(console):
         assert len((await client.call(KeyValue.key_history, "past")).changes) == 1
         await client.call(KeyValue.keep_history, None)
         await client.call(KeyValue.delete, "past")
+
+
+@asynccontextmanager
+async def with_history(client):
+    await client.call(KeyValue.keep_history, HistoryLimits())
+    try:
+        yield
+    finally:
+        await client.call(KeyValue.keep_history, None)
+        await client.call(KeyValue.delete_prefix, "user/")
+
+
+async def users(client):
+    return {item.key: item.value for item in (await client.call(KeyValue.scan, "user/")).items}
+
+
+@pytest.mark.parametrize("old", [b"old", b"x" * (600 << 10)], ids=["small", "beyond a transaction"])
+async def test_the_undo_of_a_key_changes_no_other_key(console, old):
+    async with with_history(client := console[1]):
+        await client.call(KeyValue.put_many, [Put("user/1", old), Put("user/10", b"old")])
+        await client.call(KeyValue.put_many, [Put(f"user/{number}", b"new") for number in (1, 10, 11)])
+        async with opened(console, "kv?key=user/1") as (page, _, _):
+            await page.click("Changes since", "#view")
+            await act(page, "Roll back", "the key 'user/1'? This writes 1 key, deletes 0 keys")
+            await page.shows("Wrote 1 key, deleted 0 keys and skipped 0 keys.", "#outcome")
+        assert await users(client) == {"user/1": old, "user/10": b"new", "user/11": b"new"}
+
+
+@pytest.mark.parametrize("count", [1, 1100])
+async def test_a_rollback_changes_what_its_preview_has_counted(console, count):
+    async with with_history(client := console[1]):
+        since = await client.call(KeyValue.store_version)
+        await client.call(KeyValue.put_with_ttl, "user/temporary", b"", "1h")
+        async with opened(console, f"kv?prefix=user/&since={since}") as (page, _, _):
+            await page.shows("A rollback would change nothing: it skips 1 key.")
+            assert "Roll back" not in await labels(page, "#view button")
+            await client.call(KeyValue.put_many, [Put(f"user/{number}", b"") for number in range(count)])
+            await page.click("Roll back", "#view")
+            await page.shows(f"deletes {count:,} key", "#confirm")
+            await client.call(KeyValue.put, "user/unseen", b"")
+            await page.click("Roll back", "#confirm")
+            await page.shows("Nothing was done: the data has changed", "#note")
+            assert await client.call(KeyValue.count, "user/") == count + 2
+            await page.run("import('./machine.js').then(machine => machine.showMachine(true))")
+            await act(page, "Roll back", f"deletes {count + 1:,} keys")
+            await page.shows(f"deleted {count + 1:,} keys and skipped 1 key.", "#note")
+        assert await users(client) == {"user/temporary": b""}
+
+
+async def test_a_folder_is_not_deleted_with_a_key_that_has_replaced_another(console):
+    await console[1].call(KeyValue.put, "swap/seen", b"")
+    async with opened(console, "kv?prefix=swap/") as (page, client, _):
+        await page.click("Delete this folder")
+        await client.call(KeyValue.delete, "swap/seen")
+        await client.call(KeyValue.put, "swap/unseen", b"")
+        await page.click("Delete this folder", "#confirm")
+        await page.shows("Nothing was done: the data has changed", "#note")
+        await page.shows("unseen")
+        await act(page, "Delete this folder", "with its 1 key")
+        await page.shows("Deleted 1 key.", "#note")
+
+
+@pytest.mark.parametrize("zone", ["Asia/Tokyo", "America/Los_Angeles"])
+async def test_times_are_shown_and_read_in_the_named_zone(console, zone):
+    page, client, _ = console
+    await page.send("Emulation.setTimezoneOverride", timezoneId=zone)
+    async with with_history(client):
+        await client.call(KeyValue.put, "user/1", b"old")
+        second = int(time.time()) + 1
+        await until(lambda: time.time() > second, timeout=60, what="the next second")
+        await client.call(KeyValue.put, "user/1", b"new")
+        async with opened(console, "kv?key=user/1"):
+            await page.shows(f"Times are in {zone}", "header")
+            await page.shows("Previous value")
+            copied = (await labels(page, "#view td .time"))[0]
+            await page.click("Changes since", "#view")
+            await page.type("#view [name=since]", copied)
+            await page.press("Enter")
+            await page.shows(f"since {copied} Key Then Now A rollback user/1 old new")
+            await page.type("#view [name=since]", "2001-01-01 12:00")
+            await page.press("Enter")
+            await page.shows("the oldest version is")
+            [error] = await labels(page, "#view .error")
+            oldest = datetime.fromisoformat(error.partition(", from ")[2][:19]).replace(tzinfo=ZoneInfo(zone))
+            assert abs(oldest.timestamp() - second) < 3000
+            assert "UTC" not in error
+    await page.send("Emulation.setTimezoneOverride", timezoneId="")
+
+
+async def test_a_view_with_selected_text_says_that_it_is_out_of_date(console):
+    await console[1].call(KeyValue.put, "held", b"first")
+    async with opened(console, "kv?key=held") as (page, client, _):
+        await page.shows("first")
+        await page.run("getSelection().selectAllChildren(document.querySelector('#view pre'))")
+        await client.call(KeyValue.put, "held", b"second")
+        await page.until("Boolean(document.querySelector('#view.held'))")
+        await page.shows("Out of date", "#health")
+        await page.run("getSelection().removeAllRanges()")
+        await page.shows("second")
+        await page.shows("Serving", "#health")
+
+
+async def test_a_node_that_hangs_is_not_shown_as_serving_and_a_button_shows_progress(console):
+    async with opened(console, "queue") as (page, _, _):
+        await page.shows("Next items")
+        await page.run("void (window.fetch = () => new Promise(() => {}))")
+        await page.shows("Out of date: the state at", "#health")
+        await page.shows("This view shows the state at", "#view-age")
+        await act(page, "Add an item", "at the end")
+        await page.shows("Add an item: in progress", "#note")
+
+
+async def test_a_long_cell_opens_and_a_reload_keeps_a_form(console):
+    await console[1].call(KeyValue.put, "long", b"x" * 500 + b"the end")
+    async with opened(console, "kv?prefix=long") as (page, _, server):
+        await page.click("Open", "#view")
+        await page.shows("xthe end", "#cell")
+        await page.click("Close", "#cell")
+        await page.click("get(", "#methods")
+        await page.type("#method-get [name=key]", "long")
+        await page.go(f"http://{server.http_address}/#/kv?prefix=long")
+        await page.click("Query", "#method-get")
+        await page.shows("xxx", "#method-get output")
 
 
 async def test_folders_are_browsed_and_deleted_and_edit_keeps_a_lease(console):
@@ -413,6 +540,59 @@ async def test_a_statement_that_writes_says_how_many_rows_before_it_runs(console
         await page.shows("count(*) 2")
 
 
+async def test_every_statement_shows_its_rows(console):
+    async with opened(console, "sql") as (page, _, _):
+
+        async def enter(sql):
+            await page.type("#view textarea", sql)
+            await page.click("Run", "#view .field")
+
+        await enter("select 1 as a; select 2 as b")
+        await page.shows("Rows of statement 1: 1 a 1 Rows of statement 2: 1 b 2")
+        await page.shows("does not refresh", "#view-age")
+        await enter("create table r (n); insert into r values (7); select n from r")
+        await act(page, "Run it", "all or none")
+        await page.shows("Changed rows: 1. Rows of statement 3: 1 n 7", "#outcome")
+        await page.shows("Tables")
+        await enter("insert into r values (8) returning n + 1 as next")
+        await act(page, "Run it", "1 row")
+        await page.shows("Changed rows: 1. Rows: 1 next 9", "#outcome")
+
+
+@pytest.mark.parametrize("loses_link", [False, True])
+async def test_an_endless_select_ends_with_its_timeout(console, tmp_path, monkeypatch, loses_link):
+    begun, ended = [], []
+    run = Sql._query_on_reader
+
+    def observed(database, query, is_wanted):
+        begun.append(query)
+        try:
+            return run(database, query, is_wanted)
+        finally:
+            ended.append(query)
+
+    if loses_link:  # the node's own client then sends the query again, on a new link
+        losses = [3.0]
+
+        def check(self, now, **_):
+            return Verdict(0.1, silent_seconds=losses.pop() if begun and losses else 0.0)
+
+        monkeypatch.setattr(Watchdog, "check", check)
+
+    monkeypatch.setattr(Sql, "_query_on_reader", staticmethod(observed))
+    monkeypatch.setattr(Sql, "max_query_steps", 1 << 60)
+    monkeypatch.setattr(machine_page, "_QUERY_SECONDS", 4.0)
+    async with (
+        member_of_all(tmp_path, Sql, {}, http=HERE, machine_name="sql") as server,
+        opened((console[0], None, server), "sql") as (page, _, _),
+    ):
+        endless = "with recursive s(n) as (select 1 union all select n + 1 from s) select count(*) from s"
+        await page.type("#view textarea", endless)
+        await page.click("Run", "#view .field")
+        await page.until("Boolean(document.querySelector('#view .error'))")
+        await until(lambda: len(ended) == len(begun) > 0, timeout=60, what="the end of the query")
+
+
 async def test_topics_show_their_records_and_the_lag_of_groups(console):
     async with opened(console, "topics") as (page, client, _):
         await act(page, "Create a topic", "Create", name="no name")
@@ -486,6 +666,9 @@ async def test_a_lock_is_taken_from_its_holder(console):
         await page.shows(f"reports {MARKUP} 1")
         await act(page, "Release", "only the token protects")
         await page.shows("reports next 2")
+        await page.type("#view input", "other")
+        await page.press("Enter")
+        await page.shows("No held lock begins with 'other'.")
 
 
 async def test_a_claimed_item_is_put_back(console):
@@ -509,6 +692,37 @@ async def test_a_view_changes_nothing_and_its_mistakes_end_no_node(console):
     async with opened(console, "careless") as (page, _, _):
         await page.shows("Careless.add is a command")
         assert "add(" not in await page.run("document.querySelector('#entries').innerText")
+
+
+async def test_a_sharded_store_asks_for_a_shard(console, tmp_path):
+    page = console[0]
+    async with (
+        member_of_all(tmp_path, KeyValue, {}, http=HERE, machine_name="one") as server,
+        Client([server.advertised]) as client,
+    ):
+        add = "machine", "add", "many=kv", "--shards", "2", "--node", server.advertised
+        done = await asyncio.to_thread(process, *add)
+        assert done.code == 0, done
+        store = client.machine("many")
+        for key in ("{tag}/a", *(f"f/{number}" for number in range(20))):
+            await store.call(KeyValue.put, key, b"")
+        async with opened((page, client, server), "many?prefix=f/"):
+            await page.shows("To delete this folder, choose a shard above")
+            await page.click("Recent changes")
+            await page.shows("Each shard has its own history: choose a shard above")
+            for place in ("many.0?prefix=f/", "many.1?prefix=f/", "many?prefix={tag}/"):
+                await page.go(f"http://{server.http_address}/#/{place}")
+                await act(page, "Delete this folder", "cannot be undone")
+                await page.shows("Deleted ", "#note")
+            assert await store.call(KeyValue.count) == 0
+
+            await client.machine("many.0").call(KeyValue.keep_history, HistoryLimits())
+            await page.go(f"http://{server.http_address}/#/many?prefix=f/&since=now")
+            await page.until("document.querySelector('#shard').length == 3")
+            await page.run(
+                "(shard => (shard.value = 'many.0', shard.onchange()))(document.querySelector('#shard'))"
+            )
+            await page.shows("Changes since version")
 
 
 async def test_the_past_is_shown_and_not_changed(console, tmp_path):
