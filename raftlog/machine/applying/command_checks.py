@@ -57,9 +57,9 @@ class CommandChecks:
             if (rejection := self.explain_rejection(commands[position])) is not None
         }
         # The running class may be a predecessor, which the newest class replaces before these commands are applied.
-        names, public_starts = _internal_names(type(machine), self._class_versions.newest)
+        names, other_headers = _internal_names(type(machine), self._class_versions.newest)
         for position, command in enumerate(commands) if names else ():
-            if command.body[:2] in public_starts or command.machine != MACHINE or command.caller == HANDLER:
+            if command.body[1:2] in other_headers or command.machine != MACHINE or command.caller == HANDLER:
                 continue
             if (name := name_in(command.body)) in names:
                 rejections[position] = refusal(
@@ -128,10 +128,10 @@ class CommandChecks:
 
 @lru_cache(maxsize=256)
 def _internal_names(*machines: type[StateMachine]) -> tuple[frozenset[str], frozenset[bytes]]:
-    """Return the names and aliases of the classes' internal commands, and two-byte starts that none of their calls has.
+    """Return the names and aliases of the classes' internal commands, and the headers of names of other lengths.
 
-    The starts spare most calls a second decoding. They are the headers of a short array, and of a short name of
-    another length.
+    A header is a call's second byte, and spares most calls a second decoding. After the header of a long array, the
+    same byte would announce over 40,000 arguments, which match no method.
     """
     names = set[str]()
     for machine in map(unwrapped_class, machines):
@@ -139,10 +139,8 @@ def _internal_names(*machines: type[StateMachine]) -> tuple[frozenset[str], froz
             public = public_methods(machine)
             internal = (method for name, method in machine_methods(machine).items() if name not in public)
             names.update(name for method in internal for name in (method.name, *method.aliases))
-    lengths = set(range(32)) - {len(name.encode()) for name in names} if names else ()
-    return frozenset(names), frozenset(
-        bytes((0x90 + items, 0xA0 + size)) for items in range(16) for size in lengths
-    )
+    lengths = set(range(32)) - {len(name.encode()) for name in names}
+    return frozenset(names), frozenset(bytes([0xA0 + length]) for length in lengths)
 
 
 def _decodes_with_defaults(machine: Machine, body: bytes) -> bool:
