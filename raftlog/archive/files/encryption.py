@@ -61,7 +61,9 @@ class Keys:
     def decrypt(self, content: bytes) -> bytes:
         """Decrypt bytes. Raises WrongKey if no secret key matches, and ValueError if the content is corrupt."""
         if not self._identities:
-            raise WrongKey("the archive is encrypted: name the file with its secret key (--key)")
+            raise WrongKey(
+                "the archive is encrypted: name the file with its secret key (--key), or set RAFTLOG_ARCHIVE_KEY"
+            )
         try:
             return bytes(_age().decrypt(content, self._identities))
         except _age().DecryptError as error:

@@ -2,6 +2,7 @@
 
 import asyncio
 import enum
+import re
 import sys
 import textwrap
 import time
@@ -12,6 +13,8 @@ from zoneinfo import ZoneInfo
 
 import pytest
 import pytest_asyncio
+from aiohttp import ClientSession, web
+from aiohttp.test_utils import TestServer as ProxyServer
 from pydantic import BaseModel, Field
 
 from raftlog import Client, ConsolePage, Machine, MachineError, command, query
@@ -753,3 +756,44 @@ async def test_the_past_is_shown_and_not_changed(console, tmp_path):
         assert await page.run("document.querySelector('#view button, #method-put button:enabled')") is None
         await page.click("Back to now")
         await page.shows("oops Version")
+
+
+async def test_the_past_in_an_encrypted_archive_needs_its_key(console, tmp_path, monkeypatch):
+    page, key = console[0], tmp_path / "archive.key"
+    made = await asyncio.to_thread(process, "archive", "key", key)
+    [public] = set(re.findall(r"age1\w{50,}", str(made)))
+    async with (
+        member_of_all(tmp_path / "n1", KeyValue, {}, http=HERE, machine_name="kv") as server,
+        Client([server.advertised]) as client,
+    ):
+        await client.call(KeyValue.put, "greeting", b"hello")
+        line = "archive", server.advertised, "--to", tmp_path / "archive", "--once", "--encrypt-to", public
+        done = await asyncio.to_thread(process, *line)
+        assert done.code == 0, done
+        await client.call(KeyValue.put, "greeting", b"oops")
+        async with opened((page, client, server), "kv"):
+            await page.until("document.querySelector('#moment').checkVisibility()")
+            await page.run("location.hash = '#/kv/latest'")
+            await page.shows("RAFTLOG_ARCHIVE_KEY")
+        monkeypatch.setenv("RAFTLOG_ARCHIVE_KEY", str(key))
+        async with opened((page, client, server), "kv/latest"):
+            await page.shows("greeting hello")
+
+
+async def test_the_console_works_below_a_path_of_a_proxy(console):
+    page, client, server = console
+
+    async def forward(request):
+        url = f"http://{server.http_address}{request.raw_path.removeprefix('/raft')}"
+        body = await request.read()
+        async with upstream.request(request.method, url, headers=request.headers, data=body) as response:
+            return web.Response(body=await response.read(), status=response.status, headers=response.headers)
+
+    proxy = web.Application()
+    proxy.router.add_route("*", "/raft/{rest:.*}", forward)
+    async with ClientSession(auto_decompress=False) as upstream, ProxyServer(proxy) as front:
+        await page.go(f"{front.make_url('/raft/')}#/kv?prefix=proxied")
+        await act(page, "Put a key", "unless it exists", value="through")
+        await page.shows("proxied through")
+        assert (await client.call(KeyValue.get, "proxied")).value == b"through"
+        assert page.errors == []
