@@ -153,6 +153,7 @@ async def test_a_node_exits_before_the_level_rises_and_a_corrected_class_takes_o
         assert "door" in THIS_RELEASE.raftlog("call", "latest", *nodes.flags)
     assert save() == 3
 
+    THIS_RELEASE.raftlog("status", "--wait", "120s", *nodes.flags)  # for the restarts with the hash seed
     Path("more_notes.py").write_text(rejected)
     with pytest.raises(AssertionError, match=message):
         THIS_RELEASE.raftlog("machine", "add", "more=more_notes:Notes", *nodes.flags)

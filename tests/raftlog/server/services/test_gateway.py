@@ -136,5 +136,5 @@ async def test_a_holder_learns_that_a_forwarded_query_was_given_up(world):
     assert replica.counts.watches == 1
     waiting.cancel()
     await asyncio.sleep(1)
-    replica.watches.drop_departed()
+    replica.watches.drop_departed(frees_memory=False)
     assert replica.counts.watches == 0
