@@ -795,7 +795,7 @@ async def test_the_console_works_below_a_path_of_a_proxy(console):
         await page.go(f"{front.make_url('/raft/')}#/kv?prefix=proxied")
         # The status and the view arrive separately, and each moves the button.
         await page.shows("Serving", "body")
-        await page.shows("Newest entries")
+        await page.shows("Newest entries", "body")
         await act(page, "Put a key", "unless it exists", value="through")
         await page.shows("proxied through")
         assert (await client.call(KeyValue.get, "proxied")).value == b"through"
