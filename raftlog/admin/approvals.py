@@ -1,4 +1,4 @@
-"""What an operator approves on every node: a loss (`raftlog accept`), or the end of a notice (`raftlog dismiss`).
+"""Sends an operator's approval to every node, for `raftlog accept` (a loss) and `raftlog dismiss` (a notice).
 
 These are separate admin methods, not one method with a flag: a node that ignored the flag would discard its state.
 """

@@ -423,7 +423,7 @@ class Calls:
         return _require_response("execute", await self._run(body, COMMAND, None))
 
     async def read(self, body: bytes) -> Result:
-        """Run a query of a state machine that takes raw bytes. The result and the errors are those of `execute`."""
+        """Run a query of a state machine that takes raw bytes. It returns and raises like `execute`."""
         return _require_response("read", await self._run(body, self._query_level(), None))
 
     def _query_level(self) -> Level:

@@ -109,7 +109,7 @@ class Method(Generic[Direct, Wire, R_co]):  # noqa: UP046 - its variance cannot 
         self.convert: Callable[..., tuple[object, ...]] | None = None
         """Turns a Python caller's arguments into those to encode (`statemachines.conversions`)."""
         self.with_units: Callable[..., R_co] | None = None
-        """What a direct call runs before `direct`, if the method has durations that callers write with a unit."""
+        """A wrapper of `direct` that first converts durations such as "5s", or None if the method takes none."""
         self.name: str = function.__name__
         """The wire id."""
         self.aliases = aliases

@@ -43,7 +43,7 @@ SORTED_LEVEL: Final = KEEPS_VALUES - 1
 
 
 class _Work(IntEnum):
-    """What a value needs before msgspec encodes it."""
+    """The preparation that a value needs before msgspec can encode it, from cheapest to costliest."""
 
     NOTHING = 0
     TEXT = 1

@@ -44,7 +44,7 @@ class Trigger(NamedTuple):
 
 
 class Reach(NamedTuple):
-    """What some writes can cause."""
+    """The tables and triggers that SQL writes can affect, also indirectly."""
 
     replaced: set[str]
     """The tables from which the policy `replace` can remove rows."""

@@ -106,7 +106,7 @@ def pack(batches: Iterable[Batch]) -> Iterator[Packed]:
 
 
 class Reads:
-    """What a query has read from a table. Beyond `_MAX_READS`, it covers more keys instead of growing."""
+    """The keys and key ranges that a query has read. Beyond `_MAX_READS`, it includes unread keys to stay small."""
 
     def __init__(self) -> None:
         self.keys: set[bytes] = set()

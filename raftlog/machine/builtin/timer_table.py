@@ -76,7 +76,7 @@ class Timers(Machine):
         self._fired: Timer | None = None
         self._counters_before_fire = 0, 0
         self.since: Index = 0
-        """The index since which the table has never been empty, or that of a later `hold` or `resume`."""
+        """The log index at which the empty table last got a timer, or of the last `hold` or `resume` if later."""
         self.left_out: Micros = 0
         """The offset of log time from the monotonic clock, which the applier keeps up to date."""
 

@@ -36,7 +36,7 @@ from raftlog.util.text import printable
 
 
 class _Mode(Enum):
-    """What is done to a value."""
+    """Whether validation converts a value to its declared type, or only checks it."""
 
     CONVERT = auto()
     """Convert everything except the instances of pydantic's classes."""

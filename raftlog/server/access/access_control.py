@@ -29,10 +29,10 @@ from raftlog.util.text import printable
 
 _ALL_RIGHTS, _NOTHING = Rights({CLUSTER: AccessRole.ADMIN}), Rights()
 _MAX_ROLES_LENGTH = 400
+"""Max characters of a list of roles in an error message, which gRPC must fit into a header."""
 _PAGE_QUERY = PAGE_QUERY.encode()
 _READABLE_TABLES = frozenset((SESSIONS, GROUPS, REPLICA_VIEW))
 """The built-in tables whose queries quote no commands. The name of a timer, for example, often has an argument."""
-"""Max characters of a list of roles in an error message, which gRPC must fit into a header."""
 PartRoles: TypeAlias = Callable[[Method[..., ..., Any], Mapping[str, Any]], Iterable[tuple[str, ...]] | None]
 """The type of the function that `Machine.part_roles` names.
 

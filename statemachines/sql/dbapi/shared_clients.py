@@ -47,9 +47,8 @@ class SharedClients:
         """
         addresses = _addresses(target)
         if tls is None and not isinstance(addresses, Path) and os.environ.get("RAFTLOG_TLS_CA"):
-            tls = (
-                TlsFiles.from_environment()
-            )  # never share a client that was opened before the variables were set
+            # Never share a client that was opened before the variables were set.
+            tls = TlsFiles.from_environment()
         key = os.getpid(), addresses, tls, machine.strip().lower()
         with self._lock:
             if key in self._open:
