@@ -296,7 +296,7 @@ class Machine(StateMachine):
             else:
                 value = row.run(self, *msgspec.structs.astuple(call))
         except MachineError as error:
-            return _declared_error(row, error, min(context.level, self._commands.max_level))
+            return _declared_error(row, error, context.level, self._commands.max_level)
         if value is None:
             return _RETURNED_NONE
         return Result(_OK, row.encode_result(value, min(context.level, self._commands.max_level)))
@@ -343,7 +343,7 @@ class Machine(StateMachine):
                         case arguments:
                             value = row.run(self, *arguments)
             except MachineError as error:
-                append(_declared_error(row, error, min(context.level, self._commands.max_level)))
+                append(_declared_error(row, error, context.level, self._commands.max_level))
                 continue
             if value is None:
                 append(_RETURNED_NONE)
@@ -371,7 +371,7 @@ class Machine(StateMachine):
         try:
             value = row.run(self, *msgspec.structs.astuple(call))
         except MachineError as error:
-            return _declared_error(row, error, LEVEL)  # only this node answers
+            return _declared_error(row, error, LEVEL, LEVEL)  # only this node answers
         return Result(_OK, row.encode_result(value))
 
     def check(self, body: bytes, *, query: bool = False) -> str | None:
@@ -576,12 +576,14 @@ def _ordering_sets(call: Call, attributes: Sequence[str]) -> Call:
     return ordering
 
 
-def _declared_error(row: Call, error: MachineError, level: int) -> Result:
+def _declared_error(row: Call, error: MachineError, level: int, max_level: int) -> Result:
     if not is_declared(error, row.errors, level):
         raise error
     if level < KEEPS_VALUES:
         collide_as_at_level_11(error)
-    return Result(Kind.ERROR, encode_error(error, level, is_subclass=type(error) not in row.errors))
+    return Result(
+        Kind.ERROR, encode_error(error, min(level, max_level), is_subclass=type(error) not in row.errors)
+    )
 
 
 def _split_or_empty(body: bytes) -> list[object]:

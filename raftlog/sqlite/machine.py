@@ -234,7 +234,9 @@ class SqlMachine(Machine):
             if not isinstance(declared, MachineError):
                 raise
             call = self._commands.decode(command)
-            return _declared_error(self._commands.rows[type(call)], declared, context.level)
+            return _declared_error(
+                self._commands.rows[type(call)], declared, context.level, self._commands.max_level
+            )
 
     @contextlib.contextmanager
     def _raftlog_savepoint(self, context: Context) -> Iterator[None]:

@@ -238,6 +238,25 @@ def test_check_machine_finds_a_snapshot_that_loses_an_offset():
         check_machine(Agenda, hash_seeds=())
 
 
+@pytest.mark.parametrize("base", [Diary, OwnDiary])
+def test_an_error_can_have_any_field_name_whoever_restores_the_state(base):
+    class Invalid(MachineError):
+        values: list[int]
+        args: list[int]
+
+    class Strict(base):
+        @command(errors=[Invalid])
+        def reject(self) -> None:
+            raise Invalid(values=[1], args=[2])
+
+    [result] = Applier(Strict, versions=Versions(KEEPS_VALUES, 1)).apply(
+        Log().entry(sessionless(encode_call(Strict.reject)))
+    )
+    with pytest.raises(Invalid) as raised:
+        decode_result(Strict.reject, result)
+    assert (raised.value.values, raised.value.args) == ([1], [2])
+
+
 @pytest.mark.parametrize("level", [SORTED_LEVEL, KEEPS_VALUES])
 def test_a_call_within_a_command_keeps_its_zone(level):
     class Planner(Calendar):
