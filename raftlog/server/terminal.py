@@ -28,6 +28,7 @@ from raftlog.util.first_run import (
     observer,
     redirect_breakpoints,
     show,
+    show_unfinished_line,
 )
 from raftlog.util.private_files import private_opener
 
@@ -97,6 +98,10 @@ class _ShownStream(io.TextIOWrapper):
             super().write(text)
         show(text)
         return len(text)
+
+    def flush(self) -> None:
+        show_unfinished_line()
+        super().flush()
 
 
 def _append(path: str, text: str) -> None:

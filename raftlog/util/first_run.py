@@ -33,7 +33,9 @@ class Observer:
 
 
 class _ThreadMark(threading.local):
-    run: ExitStack | None = None
+    def __init__(self) -> None:
+        self.run: ExitStack | None = None
+        self.unfinished_line: list[str] = []
 
 
 observer = Observer()
@@ -49,6 +51,7 @@ def first_run(is_first: bool = True) -> AbstractContextManager[object]:
         return _UNMARKED
     run = _of_thread.run = ExitStack()
     run.callback(setattr, _of_thread, "run", None)
+    run.callback(show_unfinished_line)
     return run
 
 
@@ -58,6 +61,7 @@ def first_run_of_task() -> AbstractContextManager[object]:
         return _UNMARKED
     run = ExitStack()
     run.callback(_of_task.reset, _of_task.set(run))
+    run.callback(show_unfinished_line)
     return run
 
 
@@ -67,9 +71,25 @@ def current_first_run() -> ExitStack | None:
 
 
 def show(text: str) -> None:
-    """Pass text to the developer, if this is a first run."""
-    if observer.show is not None and current_first_run() is not None:
-        observer.show(text)
+    """Pass text to the developer, if this is a first run.
+
+    `print` writes a line in several pieces. They wait for the line's end, so that no other thread or node gets between.
+    """
+    if observer.show is None or current_first_run() is None:
+        return
+    lines, newline, rest = text.rpartition("\n")
+    if newline:
+        _of_thread.unfinished_line.append(lines + newline)
+        show_unfinished_line()
+    if rest:
+        _of_thread.unfinished_line.append(rest)
+
+
+def show_unfinished_line() -> None:
+    """Pass on the text that `show` has held back in this thread."""
+    pieces, _of_thread.unfinished_line = _of_thread.unfinished_line, []
+    if pieces and observer.show is not None:
+        observer.show("".join(pieces))
 
 
 def is_foreground_terminal() -> bool:
