@@ -70,6 +70,12 @@ class Project:
             )
         return self.root / os.path.expanduser(name)
 
+    def package_around(self, path: Path) -> Path | None:
+        """Return the folder of this project's Python package that contains a path, if there is such a package."""
+        root = self.root.resolve()
+        folders = (folder for folder in path.resolve().parents if root in folder.parents)
+        return next((folder for folder in folders if (folder / "__init__.py").exists()), None)
+
     def overlaps(self, folder: str) -> bool:
         """Return whether the project lies in a folder, or the folder in the project."""
         root = self.root.resolve()

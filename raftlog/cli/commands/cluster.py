@@ -70,6 +70,11 @@ def _load_project(ctx: click.Context, parameter: click.Parameter, given: Path | 
     directory = own_directory if given is None else given.absolute()
     if directory.resolve() != own_directory.resolve() and (directory / FILE).exists():
         return directory
+    if not (directory / FILE).exists() and (package := project.package_around(directory)) is not None:
+        raise click.UsageError(
+            f"{directory} is inside the Python package {package.name}, so a build would publish the cluster's data: "
+            "choose a directory outside the package"
+        )
     flags = {key: flag for key, flag in options_by_setting(ctx.command).items() if key not in _NO_SETTINGS}
     ctx.default_map = dict(
         convert_setting(f"[tool.raftlog] in {project.file}", key, value, flags)

@@ -90,6 +90,13 @@ def test_packages_hold_no_data(tmp_path):
         assert not [name for name in names if "secret" in name]
 
 
+def test_a_cluster_inside_the_package_is_rejected(tmp_path, monkeypatch):
+    succeed("new", folder := tmp_path / "shop")
+    monkeypatch.chdir(folder / "shop")
+    assert "inside the Python package shop" in raftlog("cluster", "--dir", "local/data").err
+    assert not (folder / "shop/local").exists()
+
+
 @pytest.mark.real
 @pytest.mark.slow
 @pytest.mark.new_interpreters
