@@ -1,6 +1,7 @@
 """A value that no query or event returns reaches only an administrator, through every route and every gRPC method.
 
-The routes come from the node's router, and the methods from the protocols' descriptors, so new ones are covered too.
+The routes come from the routers of the node and of the front ends, and the methods from the protocols' descriptors, so
+new ones are covered too.
 """
 
 import re
@@ -20,7 +21,7 @@ from raftlog.machine.builtin.timer_table import Timers
 from raftlog.machine.calls import encode_call
 from raftlog.machine.state_machine import MACHINE, PAGE_QUERY
 from raftlog.pb import client_pb2 as pb
-from raftlog.server.http import port
+from raftlog.server.http import front_end, port
 from raftlog.transport.client.frames import (
     ClientFrame,
     Query,
@@ -31,13 +32,20 @@ from raftlog.transport.client.frames import (
 )
 from raftlog.transport.tls import TlsFiles
 from statemachines.counter import Counter
+from statemachines.kv import KeyValue
+from statemachines.sql import Sql, Statement
 from tests.raftlog.server.access.support import client_of, http_of, methods, write_list
 from tests.support.servers import HERE, member_of_all
 
 pytestmark = [pytest.mark.real, pytest.mark.medium]
 
 MARK = "Zx81pin"
+MACHINES = ("cards", "vault", "sql")
 CALLERS = {"reader": ["read"], "writer": ["write"], "clerk": ["write:cards"], "admin": ["admin"]}
+SLOW_DELETE = f"""
+    with recursive n (i) as (select 1 union all select i + 1 from n limit 50000)
+    delete from pins where pin = '{MARK}' or pin in n or (select max(i) from n) = 0
+"""
 PAGE = PageQuery("pins").encode_call()
 QUERIES = [
     PAGE,
@@ -76,6 +84,14 @@ class Cards(Machine, emits=[Issued]):
         return sum(map(int, self.pins.values()))  # fails with a ValueError that quotes the PIN
 
 
+class Vault(KeyValue):
+    pin: str = ""
+
+    @command
+    def hide(self, pin: str) -> None:
+        self.pin = pin
+
+
 @handler(Cards)
 async def notify(event: Issued, delivery: Delivery) -> None:
     raise ValueError(await delivery.call(Cards.reveal, event.card))
@@ -84,12 +100,13 @@ async def notify(event: Issued, delivery: Delivery) -> None:
 async def http_responses(http, routes):
     """Yield each route's path with the start of its response, for several plausible requests."""
     bodies = [{}, {"parameters": {"table_name": "pins"}}, {"method": "total"}]
-    for route, name in product(routes, ("cards", "total", PAGE_QUERY)):
-        path = re.sub(r"\{[^}]*}", name, re.sub(r"\{machine[^}]*}", "cards", route.path))
-        if path == route.path and name != "cards":
-            continue
+    requests = {
+        (route.method, re.sub(r"\{[^}]*}", name, re.sub(r"\{machine[^}]*}", machine, route.path))): route
+        for route, machine, name in product(routes, MACHINES, ("cards", "total", PAGE_QUERY))
+    }
+    for (_, path), route in requests.items():
         for body, parameters in product(
-            bodies if route.method == "POST" else [None], ({}, {"machine": "cards"})
+            bodies if route.method == "POST" else [None], ({}, *({"machine": name} for name in MACHINES))
         ):
             async with http.request(route.method, path, json=body, params=parameters) as response:
                 is_endless = response.content_type == "text/event-stream"
@@ -132,23 +149,35 @@ async def grpc_responses(channel, caller, cluster, group):
 
 async def test_only_an_administrator_sees_a_value_that_no_query_returns(tmp_path, monkeypatch):
     routes, complete = [], port.with_head_and_options
-    monkeypatch.setattr(port, "with_head_and_options", lambda given: routes.extend(given) or complete(routes))
+
+    def record(given):
+        routes.extend(given := list(given))
+        return complete(given)
+
+    for router in (port, front_end):
+        monkeypatch.setattr(router, "with_head_and_options", record)
     Authority(tmp_path).certify_node("n1", (), days=1)
     write_list(tmp_path, CALLERS)
     tls = TlsFiles(tmp_path / "ca.pem", tmp_path / "n1.pem", tmp_path / "n1.key", token="admin")
     options = {"tls": tls, "access": tmp_path / "access.toml", "http": HERE, "explains_faults": True}
     credentials = grpc.ssl_channel_credentials((tmp_path / "ca.pem").read_bytes())
-    async with member_of_all(tmp_path / "data", Counter, {"cards": Cards}, **options) as server:
+    async with member_of_all(
+        tmp_path / "data", Counter, {"cards": Cards, "vault": Vault, "sql": Sql}, **options
+    ) as server:
         group = server.node.machines.directory.groups_named("cards")[0].group
         async with client_of(server, tmp_path, "writer") as client:
             await client.call(Cards.issue, "gold", MARK)
             await client.outcome(Cards.issue, "", MARK)
+            await client.call(Vault.hide, MARK)
+            await client.call(Sql.execute, [Statement("create table pins (pin)"), Statement(SLOW_DELETE)])
         async with http_of(server, tmp_path, "admin") as http:
             state = {}
             while MARK not in str(state.get("nodes")) + str(state.get("problems")) + str(
                 state.get("figures")
             ):
                 state = await (await http.get("/console/state")).json()  # until the handler has failed
+            await http.get("/no/such/path")  # lets the front ends build their routers
+        assert {"/kv", "/db/query"} <= {route.path for route in routes}
         leaks = {}
         for caller in CALLERS:
             async with (
