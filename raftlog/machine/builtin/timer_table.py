@@ -71,7 +71,7 @@ class Timers(Machine):
         self._held = _TimerQueue()
         """The timers of a backup, which wait for `resume`."""
         self._waiting = _TimerQueue()
-        """The due timers that would have grown the tables beyond their limit."""
+        """The due timers whose changes did not fit on the disks."""
         self._numbers = 0
         self._fired: Timer | None = None
         self._counters_before_fire = 0, 0
@@ -83,13 +83,23 @@ class Timers(Machine):
     @command
     def fire(self, context: Context, key: TimerKey, method: str) -> None:
         """Remove a timer so that its call runs, if it is still pending and due. `method` only helps log readers."""
+        self._fired = self._remove_if_due(context, key)
+
+    @command
+    def defer(self, context: Context, key: TimerKey) -> None:
+        """Let a due timer wait for space, because the leader's dry run of its call did not fit on the disk."""
+        if (timer := self._remove_if_due(context, key)) is not None:
+            self.wait_for_space(timer)
+
+    def _remove_if_due(self, context: Context, key: TimerKey) -> Timer | None:
         if context.undo is not None and isinstance(key, int):
             key = context.undo.timer_number(key)
         timer = self._by_key.get(key)
-        if timer is not None and self.log_time_of(timer) <= context.log_time:
-            self._counters_before_fire = self.since, self._numbers
-            self._remove(key)
-            self._fired = timer
+        if timer is None or self.log_time_of(timer) > context.log_time:
+            return None
+        self._counters_before_fire = self.since, self._numbers
+        self._remove(key)
+        return timer
 
     @command
     def tick(self) -> None:
@@ -137,6 +147,13 @@ class Timers(Machine):
         """Return the due time of the timer with this name on that timer's clock, or None if there is none."""
         timer = self._by_key.get(stored_name(name))
         return None if timer is None else timer.due
+
+    def call_fired_by(self, body: bytes) -> bytes | None:
+        """Return the call of the pending timer that a command of this table fires, if it fires any."""
+        if method_name_in(body) != Timers.fire.name:
+            return None
+        timer = self._by_key.get(split_call(body)[1])
+        return None if timer is None else timer.call
 
     def is_held(self, name: str) -> bool:
         """Return whether the timer with this name waits for `resume`."""
@@ -343,6 +360,11 @@ def command_to_fire(timer: Timer) -> Command:
     return Command(
         0, 0, 0, TIMERS, Timers.version, Timers.fire.call.encode(timer.key, method_name_in(timer.call))
     )
+
+
+def command_to_defer(fire: Command) -> Command:
+    """Return the command that lets a timer wait for space, in place of the command that fires the timer."""
+    return msgspec.structs.replace(fire, body=Timers.defer.call.encode(split_call(fire.body)[1]))
 
 
 def describe_timer_command(machine: str, body: bytes) -> str:

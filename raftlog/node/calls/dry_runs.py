@@ -4,6 +4,7 @@ A committed command cannot fail for want of a node's resources, because all node
 stops its state machine instead. After a dry run, the state machine can replace the command with one that just fails.
 The replacement keeps the session and the idempotency key, so a repeated command still gets its first result.
 The state machine can also have the command rejected, which leaves no trace in the log, and lets the client retry.
+The call of a timer has no client, so in both cases the timer waits for space instead.
 """
 
 from collections import deque
@@ -14,8 +15,10 @@ from typing import NamedTuple
 import msgspec
 
 from raftlog.core.entry import Command
+from raftlog.core.versions import TIMERS_WAIT_FOR_SPACE
+from raftlog.machine.builtin.timer_table import command_to_defer
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.state_machine import MACHINE
+from raftlog.machine.state_machine import MACHINE, TIMERS
 from raftlog.node.applying.queries import deliver_answer
 from raftlog.node.calls.batches import batch_size
 from raftlog.node.state.replica_state import ReplicaState
@@ -58,7 +61,7 @@ class DryRuns:
         proceed: _Proceed,
     ) -> bool:
         """Take over a batch, and call `proceed` later. Return False instead if the batch need not wait."""
-        queries = [query_of(command.body) if command.machine == MACHINE else None for command in commands]
+        queries = [None if call is None else query_of(call) for call in map(self._call_of, commands)]
         if not (self._batches or any(queries)):
             return False
         self._batches.append(_Batch(commands, queries, proceed))
@@ -93,6 +96,17 @@ class DryRuns:
             self._release()
         self._replacements.clear()
 
+    def _call_of(self, command: Command) -> bytes | None:
+        """Return the call that a command makes the user's state machine run, if any."""
+        if command.machine == MACHINE:
+            return command.body
+        if (
+            command.machine == TIMERS
+            and self._state.raft.state.membership.versions.level >= TIMERS_WAIT_FOR_SPACE
+        ):
+            return self._state.applier.timers.call_fired_by(command.body)
+        return None
+
     def _record(self, query: bytes, result: Result) -> None:
         self._is_asking = False
         if self._batches:
@@ -107,8 +121,12 @@ class DryRuns:
         for position, query in enumerate(queries):
             if (outcome := self._replacements.get(query)) is None:
                 continue
-            if outcome.kind is Kind.FAILED:
+            if not (outcome.kind is Kind.FAILED or (outcome.kind is Kind.OK and outcome.body)):
+                continue
+            if commands[position].machine == TIMERS:
+                tried[position] = command_to_defer(commands[position])
+            elif outcome.kind is Kind.FAILED:
                 rejections[position] = outcome
-            elif outcome.kind is Kind.OK and outcome.body:
+            else:
                 tried[position] = msgspec.structs.replace(commands[position], body=outcome.body)
         proceed(tried, rejections)

@@ -16,7 +16,7 @@ from raftlog.core.settings import Settings
 from raftlog.machine.call_errors import CallTooLarge
 from raftlog.machine.event import history_of
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.machine.state_machine import GROUPS, MACHINE
+from raftlog.machine.state_machine import GROUPS, MACHINE, TIMERS
 from raftlog.node.calls.batches import (
     CommandBatch,
     CommandQueue,
@@ -214,8 +214,10 @@ class ProposalQueue:
         def put(accepted: Sequence[Command], done: Done) -> None:
             self._put(accepted, done, origin, batch_size(accepted))
 
-        # The membership may have changed during the wait.
-        _submit_accepted({**self._command_versions.rejections(commands), **rejections}, commands, done, put)
+        # The membership may have changed during the wait. The checks are for clients, which may not fire timers.
+        if any(command.machine != TIMERS for command in commands):
+            rejections = {**self._command_versions.rejections(commands), **rejections}
+        _submit_accepted(rejections, commands, done, put)
 
     def _put(self, commands: Sequence[Command], done: Done, origin: NodeId | None, size: int) -> None:
         parts = split_into_batches(commands, size, done, origin, self._limits.entry_target)

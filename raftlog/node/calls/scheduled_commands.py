@@ -17,7 +17,7 @@ from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.state_machine import SESSIONS
 from raftlog.node.calls.proposals import ProposalQueue
-from raftlog.node.conditions import Condition, Problem
+from raftlog.node.conditions import Condition, Notice, Problem
 from raftlog.node.state.replica_state import ReplicaState
 
 MAX_TIMERS_PER_ENTRY: Final = 256
@@ -66,6 +66,13 @@ class TimerSchedule:
                 Problem.TIMERS_HELD,
                 "the timers of the backup wait, since they may have run in the old cluster: list them with `raftlog "
                 "timers list`, and let them run with `raftlog timers resume`",
+            )
+        # With a limit for tables, `TableSpace` reports the waiting timers.
+        if (waiting := self._applier.timers.waiting_count) and not self._applier.gate.table_limit:
+            yield Condition(
+                Notice.TABLES_NEED_SPACE,
+                f"the leader's disk is nearly full; timers that wait for space: {waiting:,}. Remove rows, or free "
+                "some space",
             )
 
     @property

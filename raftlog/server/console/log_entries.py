@@ -40,6 +40,7 @@ _HOUSEKEEPING = {
     "shard declare": "the shard learns its number",
     "shard record": "the shard begins to check its keys",
     "Timers.tick": "the clock of the timers advances",
+    "Timers.defer": "a timer waits for space",
     "Timers.resume": "timers resume",
 }
 """Descriptions of the built-in commands whose arguments mean nothing to a user, by `display_name`."""

@@ -26,7 +26,7 @@ from statemachines.sql import Sql, Statement
 from statemachines.sql.transaction_steps import Step, Transaction
 from tests.statemachines.sql.in_process_client import LocalClient, connect
 from tests.statemachines.sql.support import INSERT, PLACES, client_at
-from tests.support.cluster import cluster_test
+from tests.support.cluster import cluster_test, leader_of, node_of, wait_for_equal_states
 from tests.support.logs import Log, sessionless
 
 SCHEMA = """
@@ -194,6 +194,47 @@ async def test_a_rejected_command_is_retried_until_it_fits(world, place):
             ["small"],
             ["huge"],
         ]
+
+
+class Job(Sql):
+    def _needs_dry_run(self, command):
+        return True
+
+    def _why_too_large(self, command, **options):
+        return NO_SPACE if FULL and command == encode_call(Job.work, "huge") else ""
+
+    @command
+    def plan(self, context: Context) -> None:
+        context.call_after(0, self.work, "huge")
+        context.call_after("1s", self.work, "small")
+
+    @command
+    def work(self, size: str) -> None:
+        self.db.execute("insert into t (who) values (?)", (size,))
+
+    @query
+    def done(self) -> list[str]:
+        return [size for (size,) in self.db.execute("select who from t order by rowid")]
+
+
+@cluster_test(machine=Job)
+async def test_a_timer_that_does_not_fit_waits_while_later_timers_run(world):
+    async with client_at(world, leader_of, "a") as client:
+        node = node_of(leader_of(world))
+        FULL.add("dry run")
+        try:
+            await client.call(Job.plan)
+            await asyncio.sleep(2)
+            first = node.status().last
+            await asyncio.sleep(20)
+            assert await client.call(Job.done) == ["small"]
+            assert node.status().last - first < 10
+            assert "timers that wait for space: 1" in str(list(node.report.conditions()))
+        finally:
+            FULL.clear()
+        await asyncio.sleep(61)
+        assert await client.call(Job.done) == ["small", "huge"]
+    await wait_for_equal_states(world)
 
 
 @PLACES
