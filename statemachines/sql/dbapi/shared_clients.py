@@ -11,8 +11,11 @@ from pathlib import Path
 from raftlog import BlockingClient, CallError, ClientLimits, TlsFiles
 from statemachines.sql.machine import Sql
 
-Key = tuple[int, Path | tuple[str, ...], TlsFiles | None, str]
-"""The process id, cluster location, TLS files and state machine name. A forked process needs its own clients."""
+Key = tuple[int, Path | tuple[str, ...], TlsFiles | None, str, frozenset[tuple[str, str]]]
+"""The process id, cluster location, TLS files, state machine name and TLS variables.
+
+A forked process needs its own clients, and a client from before a variable was set may send plaintext.
+"""
 _LIMITS = ClientLimits(blocking_links=32)
 """All writers wait for the holder of the write lock, so its latency matters more than batching."""
 
@@ -45,11 +48,7 @@ class SharedClients:
         `target` is `host:port,host:port` or the directory of a local cluster. `machine` names the state machine; if
         empty, the cluster's only `Sql` is used.
         """
-        addresses = _addresses(target)
-        if tls is None and not isinstance(addresses, Path) and os.environ.get("RAFTLOG_TLS_CA"):
-            # Never share a client that was opened before the variables were set.
-            tls = TlsFiles.from_environment()
-        key = os.getpid(), addresses, tls, machine.strip().lower()
+        key = os.getpid(), _addresses(target), tls, machine.strip().lower(), _tls_variables()
         with self._lock:
             if key in self._open:
                 shared = self._open[key]
@@ -80,6 +79,12 @@ class SharedClients:
         for key in list(self._open):
             if key[0] == os.getpid() and (shared := self._open.pop(key, None)) is not None:
                 shared.client.__exit__(None, None, None)
+
+
+def _tls_variables() -> frozenset[tuple[str, str]]:
+    return frozenset(
+        item for item in os.environ.items() if item[0].startswith(("RAFTLOG_TLS_", "RAFTLOG_TOKEN"))
+    )
 
 
 def _addresses(target: str | Path | Sequence[str]) -> Path | tuple[str, ...]:

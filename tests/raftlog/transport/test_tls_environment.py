@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from contextlib import closing
 
 import pytest
 
@@ -11,7 +12,8 @@ from raftlog.admin.certificates import Authority
 from raftlog.server import Server
 from raftlog.transport.tls import BadTlsFiles
 from statemachines.counter import Counter
-from tests.support.servers import options
+from statemachines.sql import Sql, dbapi
+from tests.support.servers import member_of_all, options
 
 
 @pytest.fixture
@@ -58,6 +60,21 @@ async def test_a_client_never_falls_back_to_plaintext(tmp_path, node_files, monk
         monkeypatch.setenv("RAFTLOG_TEST_CLUSTER", json.dumps({"target": address, "tls": {}}))
         async with Client(deadline=30) as client:
             assert await client.call(Counter.add, 1) == 2
+
+
+@pytest.mark.real
+@pytest.mark.medium
+@pytest.mark.parametrize("name", ["TLS_CA", "TLS_CERT", "TLS_KEY", "TLS_NAME", "TOKEN"])
+async def test_a_database_connection_shares_no_client_from_before_the_variables(tmp_path, monkeypatch, name):
+    def connect_twice(address):
+        with closing(dbapi.connect(address)) as plain:
+            assert plain.execute("select 1").fetchall() == [(1,)]
+            monkeypatch.setenv(f"RAFTLOG_{name}", "missing")
+            with pytest.raises(BadTlsFiles, match=r"missing|RAFTLOG_TLS_CA is not set"):
+                dbapi.connect(address).close()
+
+    async with member_of_all(tmp_path / "n1", Sql, {}) as server:
+        await asyncio.to_thread(connect_twice, server.advertised)
 
 
 @pytest.mark.parametrize("name", ["TLS_CERT", "TLS_KEY", "TLS_NAME", "TOKEN"])
