@@ -22,6 +22,8 @@ from raftlog import (
 from raftlog.admin.certificates import Authority
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.core.entry import HANDLER, AuthenticatedCommand, Command
+from raftlog.core.versions import LEVEL, Versions
+from raftlog.machine.applying.applier import Applier
 from raftlog.machine.state_machine import MACHINE
 from raftlog.machine.typed_machine import machine_methods, public_methods
 from raftlog.pb import client_pb2 as pb
@@ -33,6 +35,7 @@ from statemachines.queue import Queue
 from tests.raftlog.server.access.support import client_of as guarded_client
 from tests.raftlog.server.access.support import write_list
 from tests.support.cluster import SimulatedCluster, client_of, cluster_test
+from tests.support.logs import Log, sessionless
 from tests.support.servers import HERE, member_of_all
 
 BODIES = [
@@ -108,6 +111,29 @@ def test_which_commands_are_internal():
     }
     assert internal_commands(Locks) == {"end_expired_lease", "release_ended_locks"}
     assert internal_commands(Queue) == {"return_due_items"}
+
+
+def test_a_command_that_is_internal_before_or_after_an_upgrade_is_rejected_until_the_upgrade():
+    class Upgraded(Orders, predecessor=Orders):
+        version = 2
+
+        @command(internal=True)
+        def _public(self) -> None: ...
+
+        @command(internal=False)
+        def _expire(self) -> None: ...
+
+    def rejected():
+        rejections = applier.checks.rejections(
+            [sessionless(getattr(Orders, name).call.encode()) for name in names]
+        )
+        return {names[position] for position in rejections}
+
+    names = "order", "_public", "_expire"
+    applier = Applier(Upgraded, versions=Versions(LEVEL, 1))
+    assert rejected() == {"_public", "_expire"}  # either class may apply a command that arrives now
+    applier.apply(Log().rise(version=2))
+    assert rejected() == {"_public"}
 
 
 @pytest.mark.medium

@@ -4,7 +4,17 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from raftlog import Context, Kind, Machine, MachineError, SqlMachine, Table, command, encode_call
+from raftlog import (
+    Context,
+    Kind,
+    Machine,
+    MachineError,
+    SqlMachine,
+    Table,
+    TableLimitExceeded,
+    command,
+    encode_call,
+)
 from raftlog.core.deployment import Deployment
 from raftlog.core.entry import Command, CommandId, EntryKind
 from raftlog.core.ids import EntryId
@@ -19,6 +29,7 @@ from raftlog.core.versions import (
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import FaultReport
 from raftlog.machine.applying.state_digests import state_digest
+from raftlog.machine.atomic.limits import MAX_KEY_BYTES
 from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.builtin.timer_table import TICK, Timers, command_to_fire
 from raftlog.machine.state_machine import SESSIONS, TIMERS
@@ -159,6 +170,39 @@ def test_a_timer_passes_the_limit_of_tables_only_in_older_logs(
     restored = Timers()
     restored.restore(applier.timers.write(applier.timers.capture()), 1)
     assert (len(restored), restored.waiting_count, restored.since) == (waiting, waiting, waiting)
+
+
+def with_full_disk(*keys: str, faults: list[FaultReport]) -> tuple[Log, Applier]:
+    """Return a replica on which a timer has tried to add each key to a table that may not grow."""
+    log, applier = Log(), Applier(Jobs, on_fault=faults.append)
+    applier.gate.deployment = Deployment(applier.gate.code, since=0, log_time=0, table_limit=1)
+    applier.apply(log.entry(*(call(Jobs.add_later, key) for key in keys)))
+    applier.apply(log.entry(*fire_all(applier)))
+    return log, applier
+
+
+def test_a_timer_does_not_wait_for_a_limit_that_no_space_can_lift() -> None:
+    _, applier = with_full_disk("k" * (MAX_KEY_BYTES + 1), "short", faults=(faults := []))
+    [fault] = faults
+    assert isinstance(fault.cause, TableLimitExceeded)
+    assert fault.cause.part == "key"
+    assert (names(applier), applier.timers.waiting_count) == ([2], 1)
+
+
+@pytest.mark.parametrize("event", ["split", "resume", "restore"])
+def test_a_waiting_timer_runs_once_after_its_table_was_rebuilt(event: str) -> None:
+    log, applier = with_full_disk("own", "foreign", faults=[])
+    if event == "split":
+        applier.timers.keep(lambda body: b"foreign" not in body)
+    else:
+        if event == "restore":
+            applier.timers.hold(applier.applied.index, ())
+        applier.apply(log.entry(sessionless(encode_call(Timers.resume), machine=TIMERS)))
+    expected = ["own"] if event == "split" else ["foreign", "own"]
+    assert len(names(applier)) == len(applier.timers) == len(expected)
+    applier.gate.deployment = Deployment(applier.gate.code, since=0, log_time=0)
+    applier.apply(log.entry(*fire_all(applier)))
+    assert (list(applier.machine.rows), names(applier)) == (expected, [])
 
 
 class Guests(Alarms):

@@ -3,12 +3,14 @@
 import asyncio
 from contextlib import suppress
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
 from raftlog import CallFailed, encode_call
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.applying.command_runner import FAULT
+from raftlog.machine.atomic.read_tracker import TableReadTracker
 from raftlog.machine.leader_view import PATIENT_CALLER
 from raftlog.machine.result import Kind, Result
 from raftlog.node import watch_memory
@@ -226,6 +228,37 @@ async def test_watches_stay_within_the_memory_and_follow_a_model(world, lacks, m
             watcher.cancel()
     await asyncio.sleep(4 * watching.POLL_SECONDS)
     assert memory.used == 0
+
+
+@cluster_test(machine=Stock)
+async def test_costly_matching_makes_watches_coarse_until_it_is_paid_for(world, monkeypatch):
+    def pop_slowly(tracker, *, matches_keys, real=TableReadTracker.pop_outdated):
+        nonlocal spent
+        spent += 500_000 * matches_keys
+        return real(tracker, matches_keys=matches_keys)
+
+    async def runs_for_other_rows(writes):
+        before = replica.counts.watch_runs
+        for count in range(writes):
+            await client.call(Stock.put, "milk", count)
+            await asyncio.sleep(0.01)
+        return replica.counts.watch_runs - before
+
+    leader, spent = leader_of(world), 0
+    replica = leader.node.replica(META_GROUP)
+    async with client_of(world, "c", [leader], follow=False) as client:
+        await client.call(Stock.put, "milk", -1)
+        watcher = asyncio.create_task(follow(client.watch(Stock.count, "tea"), -1))
+        await asyncio.sleep(1)
+        clock = replica.watches._clock
+        replica.watches._clock = SimpleNamespace(monotonic=lambda: clock.monotonic() + spent)
+        with monkeypatch.context() as patched:
+            patched.setattr(TableReadTracker, "pop_outdated", pop_slowly)
+            assert await runs_for_other_rows(10) > 0
+        assert spent == 500_000
+        await asyncio.sleep(2)
+        assert await runs_for_other_rows(10) == 0
+        watcher.cancel()
 
 
 def test_matching_stops_beyond_its_share_of_the_time_and_resumes():

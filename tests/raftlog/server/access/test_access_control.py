@@ -4,15 +4,17 @@ import asyncio
 import json
 import ssl
 from contextlib import AsyncExitStack, nullcontext
+from itertools import product
 from operator import itemgetter
 
 import msgspec
 import pytest
 
 from raftlog import NOW, CallFailed, Kind, SubscriptionRefused, command, encode_call
+from raftlog.machine.atomic.paging import PageQuery
 from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.builtin.timer_table import Timers
-from raftlog.machine.state_machine import GROUPS, SESSIONS, TIMERS
+from raftlog.machine.state_machine import GROUPS, MACHINE, SESSIONS, TIMERS
 from raftlog.machine.typed_machine import machine_methods
 from raftlog.pb import client_pb2 as pb
 from raftlog.server.access import Access, AccessRole, Permit, identify_caller
@@ -150,6 +152,21 @@ async def test_the_calls_of_one_frame_are_decided_each(tmp_path):
         ]
         seen = await client.outcomes(Topics.topics, [([name],) for name in names])
         assert [isinstance(each, CallFailed) for each in seen] == [True, False, True, False]
+
+
+@pytest.mark.medium
+async def test_a_query_for_administrators_cannot_hide_among_other_queries(tmp_path):
+    allowed = MACHINE, encode_call(KeyValue.count)
+    rows, timers = (MACHINE, PageQuery("_items").encode_call()), (TIMERS, encode_call(Timers.pending))
+    async with guarded(tmp_path) as server, client_of(server, tmp_path, "reader") as client:
+        await client.call(KeyValue.count)
+        for frame in product((allowed, rows, timers), repeat=3):
+            # Queries that start in the same iteration of the event loop share a frame.
+            reads = (client.options(machine=number).read(body) for number, body in frame)
+            results = await asyncio.gather(*reads, return_exceptions=True)
+            assert ["needs the role admin" in str(each) for each in results] == [
+                query is not allowed for query in frame
+            ]
 
 
 @pytest.mark.medium
