@@ -32,7 +32,7 @@ from raftlog.machine.builtin.sessions import DEFAULT_TTL
 from raftlog.machine.naming import spec_of_class
 from raftlog.machine.typed_machine import Machine
 from raftlog.server import Address, BadAddress
-from raftlog.transport.tls import BadTlsFiles, TlsFiles
+from raftlog.transport.tls import CA_VARIABLE, BadTlsFiles, TlsFiles
 from raftlog.util.startup import default_sigterm_handler
 from raftlog.util.units import Duration
 
@@ -311,6 +311,10 @@ class Invocation:
                 return found.tls_files()
         token = (self.token or "").strip()
         if self.tls_ca is None:
+            if CA_VARIABLE in os.environ:  # click takes an empty variable for a missing one
+                raise click.UsageError(
+                    f"{CA_VARIABLE} is empty: set it to the PEM file of the authority to trust, or unset it"
+                )
             if self.tls_cert or self.tls_key or self.tls_name or self.tls_mutual or token:
                 raise click.UsageError(
                     "TLS needs the authority to trust, and a token is sent over TLS only: give --tls-ca too"

@@ -84,7 +84,8 @@ class TlsFiles:
         """
         ca, cert, key = (os.environ.get(f"RAFTLOG_TLS_{name}") for name in ("CA", "CERT", "KEY"))
         if not ca:
-            raise BadTlsFiles(f"{CA_VARIABLE} is not set: set it to the PEM file of the authority to trust")
+            problem = "is not set" if ca is None else "is empty"
+            raise BadTlsFiles(f"{CA_VARIABLE} {problem}: set it to the PEM file of the authority to trust")
         return cls(
             Path(ca),
             Path(cert) if cert else None,
@@ -262,10 +263,18 @@ def client_tls(tls: TlsFiles | Literal[False] | None) -> TlsFiles | None:
     False means plaintext. None means the environment's settings, and plaintext only if it has none at all.
 
     Raises:
-        BadTlsFiles: the environment's settings are incomplete.
+        BadTlsFiles: the environment's settings are incomplete, or `tls` is another kind of value.
     """
-    if tls is None and any(os.environ.get(name, "").strip() for name in _CLIENT_VARIABLES):
-        return TlsFiles.from_environment()
+    if tls is None:
+        # An empty authority is what a template leaves of a missing value.
+        has_settings = CA_VARIABLE in os.environ or any(
+            os.environ.get(name, "").strip() for name in _CLIENT_VARIABLES
+        )
+        return TlsFiles.from_environment() if has_settings else None
+    if not isinstance(tls, TlsFiles) and tls is not False:
+        raise BadTlsFiles(
+            f'tls must be a TlsFiles("ca.pem", ...), or False for plaintext, not {type(tls).__name__}'
+        )
     return tls or None
 
 

@@ -13,6 +13,7 @@ from raftlog.server import Server
 from raftlog.transport.tls import BadTlsFiles
 from statemachines.counter import Counter
 from statemachines.sql import Sql, dbapi
+from tests.support.processes import raftlog
 from tests.support.servers import member_of_all, options
 
 
@@ -84,6 +85,19 @@ async def test_incomplete_variables_are_rejected(monkeypatch, name):
         await Client(["127.0.0.1:1"]).__aenter__()
     with pytest.raises(BadTlsFiles, match="RAFTLOG_TLS_CA is not set"):
         Operator()
+
+
+async def test_an_empty_authority_is_rejected(monkeypatch):
+    monkeypatch.setenv("RAFTLOG_TLS_CA", "")
+    with pytest.raises(BadTlsFiles, match="RAFTLOG_TLS_CA is empty"):
+        await Client(["127.0.0.1:1"]).__aenter__()
+    assert "RAFTLOG_TLS_CA is empty" in raftlog("status", "--node", "127.0.0.1:1").err
+
+
+@pytest.mark.parametrize("tls", ["", {}, True, 0, "ca.pem"])
+def test_other_values_do_not_mean_plaintext(tls):
+    with pytest.raises(BadTlsFiles, match="tls must be a TlsFiles"), BlockingClient(["127.0.0.1:1"], tls=tls):
+        pass
 
 
 def test_the_settings_of_the_environment(monkeypatch):
