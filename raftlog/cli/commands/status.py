@@ -167,14 +167,20 @@ def _last_errors(directory: Path | None, answers: NodeStatuses) -> Iterator[Text
 
 async def _until_healthy(operator: Operator, addresses: list[str], deadline: float) -> NodeStatuses:
     """Poll all nodes until the cluster is healthy, access is denied or `deadline` passes; return their statuses."""
-    waiting = WaitReporter(print_note)
+    waiting, restarting = WaitReporter(print_note), set[str]()
     while True:
         answers = await cluster_statuses(operator, addresses)
         if problem := cluster_problem(answers):
             waiting.report(problem)
         denied = any(isinstance(answer, Forbidden) for answer in answers.values())
         is_ready = all(figures.is_ready(row) for figures, rows in cluster_figures(answers) for row in rows)
-        is_ready &= not any(map(awaits_restart, answers.values()))
+        # A node does not respond during its restart.
+        restarting = {
+            address
+            for address, answer in answers.items()
+            if awaits_restart(answer) or (address in restarting and isinstance(answer, Exception))
+        }
+        is_ready &= not restarting
         if (
             denied
             or (is_ready and cluster_problem(answers) is None)
