@@ -60,7 +60,8 @@ async def _tables(page: ConsolePage) -> None:
 
 
 def _slowest(page: ConsolePage) -> None:
-    if not isinstance(page.replica, SqlMachine):
+    # The statements are other clients' arguments. Masking misses values, as SQLite also takes "text" for a string.
+    if not (page.is_admin and isinstance(page.replica, SqlMachine)):
         return
     slowest = [
         statement for statement in page.replica.slowest_statements() if "sqlite_schema" not in statement.text

@@ -282,6 +282,7 @@ class MachinePages:
                 partial(self._past.call, machine.name, page_request.at),
                 page_request.parameters,
                 machine_name=machine.name,
+                is_admin=True,
                 is_sharded=bool(machine.shards),
                 zone=page_request.zone,
                 ask_group=lambda name, /, *args, **kwargs: self._past.call(
@@ -299,6 +300,7 @@ class MachinePages:
             partial(_run_for_view, request, machine, _QUERY_SECONDS),
             parameters,
             may_write=request[PERMIT].why_denied_within(AccessRole.WRITE, machine.name) is None,
+            is_admin=request[CALLER_ROLE] is AccessRole.ADMIN,
             replica=self._machines.replica(machine.name),
             machine_name=machine.name,
             is_sharded=bool(machine.shards),

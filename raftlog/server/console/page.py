@@ -105,6 +105,7 @@ class ConsolePage:
         parameters: Mapping[str, str],
         *,
         may_write: bool = False,
+        is_admin: bool = False,
         replica: StateMachine | None = None,
         machine_name: str = "",
         is_sharded: bool = False,
@@ -128,6 +129,8 @@ class ConsolePage:
         self._parameters = parameters
         self.may_write = may_write
         """Whether the visitor may call commands. Always False on a page of the past."""
+        self.is_admin = is_admin
+        """Whether the visitor has the role `admin`, and so may see data that no query returns."""
         self.replica = replica
         """This node's instance of the state machine, for figures that are not replicated.
 

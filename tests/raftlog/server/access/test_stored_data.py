@@ -44,7 +44,7 @@ MACHINES = ("cards", "vault", "sql")
 CALLERS = {"reader": ["read"], "writer": ["write"], "clerk": ["write:cards"], "admin": ["admin"]}
 SLOW_DELETE = f"""
     with recursive n (i) as (select 1 union all select i + 1 from n limit 50000)
-    delete from pins where pin = '{MARK}' or pin in n or (select max(i) from n) = 0
+    delete from pins where pin = "{MARK}" or pin in n or (select max(i) from n) = 0
 """
 PAGE = PageQuery("pins").encode_call()
 QUERIES = [
