@@ -690,6 +690,10 @@ class _GroupLink:
     async def send(self, frame: bytes) -> None:
         self._stream.send(frame)
 
+    def send_last(self, frame: bytes) -> None:
+        with suppress(LinkBroken):
+            self._stream.send(frame)
+
     async def receive(self) -> bytes | None:
         while not self.frames:
             if self._closed:

@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Protocol
 
 from raftlog.client.address_picker import AddressPicker, ReplicaPicker
-from raftlog.client.engine.dials import Dials, WatchedLink
+from raftlog.client.engine.dials import Dials, SharedLink, WatchedLink
 from raftlog.client.engine.leader_search import LeaderSearch
 from raftlog.client.engine.pending_calls import PendingCall
 from raftlog.client.engine.watchdog import Verdict, Watchdog
@@ -52,6 +52,10 @@ class LinkUser(Protocol):
 
     def farewell_frame(self) -> bytes | None:
         """Return the ping that sets `ClientFrame.may_return`, or None if the node keeps nothing for this client."""
+        ...
+
+    def cancel_frame(self, *, may_return: bool) -> bytes | None:
+        """Return the ping that gives up all queries in flight, or None if there are none."""
         ...
 
     def receive(self, frame: bytes) -> None:
@@ -396,6 +400,11 @@ class Connection:
             self.disconnected_reason = (
                 f"{address} named another node to ask" if self.draining else drop_reason
             )
+            # A node ends the queries of a stream that closes, but other groups may keep this stream open.
+            if isinstance(link, SharedLink) and (
+                frame := self._user.cancel_frame(may_return=self._may_return)
+            ):
+                link.send_last(frame)
             self._user.on_link_lost()
             await (close_quickly(link) if address in self.unresponsive else link.close())
         if not self.draining:

@@ -15,6 +15,15 @@ class WatchedLink(Link, Protocol):
     progress: Progress
 
 
+@runtime_checkable
+class SharedLink(WatchedLink, Protocol):
+    """A link over a stream that may outlive it, so that the node does not notice the link's end."""
+
+    def send_last(self, frame: bytes) -> None:
+        """Queue a frame without waiting. Do nothing if the stream has ended."""
+        ...
+
+
 class Dials:
     """Opens links, at most one per address, and keeps each until it is taken or discarded.
 

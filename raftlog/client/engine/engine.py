@@ -548,6 +548,15 @@ class Engine:
             encode_client_frame(ClientFrame(group=frames.group, may_return=True)) if frames.client else None
         )
 
+    def cancel_frame(self, *, may_return: bool) -> bytes | None:
+        # A node remembers only the last numbers, so the oldest queries, which are the slow queries, come last.
+        calls = reversed(self._in_flight.calls.items())
+        if not (numbers := tuple(number for number, call in calls if call.level is not COMMAND)):
+            return None
+        return encode_client_frame(
+            ClientFrame(group=self._frames.group, cancelled=numbers, may_return=may_return)
+        )
+
     # Receiving.
 
     @property
