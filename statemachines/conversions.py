@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from datetime import timedelta
-from typing import Any, Concatenate, Final, TypeVar, cast
+from typing import Annotated, Any, Concatenate, Final, TypeAlias, TypeVar, cast
 
 import msgspec
 
@@ -19,6 +19,12 @@ IN_MILLISECONDS: Final = msgspec.Meta(
     },
 )
 """Marks an integer as a duration. The method gets milliseconds, and its callers write a `timedelta` or "10min"."""
+LogTime: TypeAlias = Annotated[int, msgspec.Meta(extra={"counts": "epoch microseconds"})]
+"""Microseconds since 1970, which the console shows as a time."""
+Timestamp: TypeAlias = Annotated[int, msgspec.Meta(extra={"counts": "epoch milliseconds"})]
+"""Milliseconds since 1970, which the console shows as a time."""
+Milliseconds: TypeAlias = Annotated[int, msgspec.Meta(extra={"counts": "milliseconds"})]
+"""A duration that is a plain integer to callers, and that the console shows with a unit."""
 _CONVERTS_DIRECT_CALLS: Final = 11
 """The first feature level that converts what a subclass passes to an inherited method. Replays keep their results."""
 

@@ -18,7 +18,7 @@ from typing import Annotated
 import msgspec
 
 from raftlog import Context, EmittedTooMuch, Event, Machine, MachineError, Undo, command, query
-from statemachines.conversions import IN_MILLISECONDS, converting
+from statemachines.conversions import IN_MILLISECONDS, LogTime, Milliseconds, converting
 
 MAX_TTL = 24 * 3600 * 1000
 """The max duration of a lease, in milliseconds."""
@@ -47,7 +47,7 @@ class Lease(msgspec.Struct, frozen=True, array_like=True):
     holder: str
     token: int
     """The fencing token, which is greater than every token issued before for any lock of this state machine."""
-    ends: int
+    ends: LogTime
     """The earliest log time at which the lease expires, in microseconds since 1970."""
     session: int = 0
     """The client session to which the lease is bound, or 0 for none."""
@@ -57,7 +57,7 @@ class Waiting(msgspec.Struct, frozen=True, array_like=True):
     """A client in a lock's wait queue."""
 
     holder: str
-    ttl: int
+    ttl: Milliseconds
     """The duration of the lease that the client will get, in milliseconds."""
     session: int = 0
     """The client session to which the place in the queue is bound, or 0 for none."""
@@ -114,7 +114,7 @@ class Held(MachineError):
     """Another client holds the lock; nothing was changed."""
 
     holder: str
-    ends: int
+    ends: LogTime
     """The log time at which the lease ends if it is not renewed, in microseconds since 1970."""
 
 

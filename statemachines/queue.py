@@ -9,7 +9,7 @@ from typing import Annotated, Any, ClassVar, Literal
 import msgspec
 
 from raftlog import Context, Machine, MachineError, Undo, command, query
-from statemachines.conversions import IN_MILLISECONDS, converting
+from statemachines.conversions import IN_MILLISECONDS, LogTime, converting
 
 MAX_TTL = 24 * 3600 * 1000
 """The max duration of a claim, in milliseconds."""
@@ -39,7 +39,7 @@ class Claim(msgspec.Struct, frozen=True, array_like=True):
     number: int
     claim: int
     """The claim's id, to pass to `done`, `extend` and `put_back`. Later claims have higher ids."""
-    ends: int
+    ends: LogTime
     """The earliest log time at which the claim expires, in microseconds since 1970."""
     value: bytes
 
@@ -188,7 +188,7 @@ class Queue(Machine):
 
     @converting(_extend_arguments)
     @command(errors=(NotClaimed,))
-    def extend(self, context: Context, claim: int, ttl: Ttl) -> int:
+    def extend(self, context: Context, claim: int, ttl: Ttl) -> LogTime:
         """Extend a claim to `ttl` from now, and return the log time at which it expires."""
         return self._end_claim_after(context, claim, self._item_of(claim, context.monotonic), ttl)
 

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any, ClassVar
 
 from raftlog import CheckpointAt, Context, LogClock, Machine, SharedFile, command, query
+from statemachines.conversions import Timestamp
 from statemachines.topics import snapshot
 from statemachines.topics.append_buffer import RecordFolder
 from statemachines.topics.batch import check_batch, encode_marker
@@ -130,7 +131,7 @@ class RecordGroup(Machine):
         return self._store.read(parts, most, committed=True)
 
     @query(errors=[TopicsError])
-    def offset_since(self, topic: str, partition: int, time: int) -> tuple[int, int] | None:
+    def offset_since(self, topic: str, partition: int, time: int) -> tuple[int, Timestamp] | None:
         """Return the offset and timestamp of the first record at or after `time` (milliseconds), or None."""
         return self._store.partition(topic, partition).offset_for_time(time)
 

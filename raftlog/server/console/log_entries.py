@@ -17,6 +17,7 @@ from raftlog.machine.serialization import split_call
 from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import MACHINE, StateMachine
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.durations import write_milliseconds
 from raftlog.server.console.page import explain, sentence
 from raftlog.util.text import printable
 from raftlog.util.units import format_size
@@ -167,8 +168,15 @@ def _format_call(command: Command, kind: type[StateMachine]) -> str:
         return f"{len(command.body)} bytes"
     if (table := TABLES.get(command.machine)) is not None:
         name, arguments = display_name(command), arguments[: table.shown_arguments]
+    elif command.machine == MACHINE and issubclass(kind, Machine):
+        if (method := kind.method_in(command.body)) is not None and (durations := method.call.durations):
+            arguments = list(durations.convert(arguments, {}, _with_unit)[0])
     text = ", ".join(map(_format_argument, arguments))
     return _shorten(f"{name} {text}" if str(name).endswith(")") else f"{name}({text})")
+
+
+def _with_unit(milliseconds: object, _name: str) -> object:
+    return write_milliseconds(milliseconds) if type(milliseconds) is int else milliseconds
 
 
 def _format_name(command: Command, kind: type[StateMachine]) -> str:

@@ -7,10 +7,13 @@ renders any result.
 import inspect
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from datetime import UTC, tzinfo
 from functools import cache, partial
 from itertools import islice
 from pkgutil import resolve_name
 from typing import Any, Literal
+from zoneinfo import ZoneInfo
 
 import msgspec
 from aiohttp import web
@@ -40,6 +43,7 @@ from raftlog.server.console.page import (
     sentence,
 )
 from raftlog.server.console.past_queries import PastReader, PastUnavailable
+from raftlog.server.console.result_times import with_times
 from raftlog.server.console.status_poller import StatusPoller
 from raftlog.server.http.call_runner import CallOptions, dispatch, reject_preconditions
 from raftlog.server.http.openapi import openapi
@@ -252,7 +256,7 @@ class MachinePages:
                 reject_preconditions(request)
                 value = await dispatch(request, machine, CallOptions.of(request), method, arguments)
             if report is None:
-                show_value(page, f"{form.name} returned", value)
+                _show_result(page, f"{form.name} returned", method, value)
             else:
                 is_reported = True
                 report(page, value)
@@ -483,6 +487,13 @@ def _json(value: object) -> str:
     return msgspec.json.encode(value).decode()
 
 
+def _show_result(page: ConsolePage, title: str, method: Method[..., ..., Any], value: object) -> None:
+    zone: tzinfo = UTC
+    with suppress(KeyError, ValueError, OSError):  # the host does not know the browser's zone
+        zone = ZoneInfo(page.zone or "")
+    show_value(page, title, with_times(value, method.call.result_type, zone))
+
+
 def show_value(page: ConsolePage, title: str, value: object) -> None:
     """Add a method's result to a page: as a table if it has rows or fields, otherwise as text."""
     if (fields := _fields(value)) is not None:
@@ -531,7 +542,7 @@ async def _default_view(
             page.text(f"{form.name}()", "Each shard has its own result: choose a shard above.")
             continue
         try:
-            show_value(page, f"{form.name}()", await page.call(method))
+            _show_result(page, f"{form.name}()", method, await page.call(method))
         except MachineError as error:
             page.text(f"{form.name}()", explain(error))
         except MachineFault as error:

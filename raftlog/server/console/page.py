@@ -22,6 +22,9 @@ from raftlog.machine.method import Method
 from raftlog.machine.older_json import encode_objects, fields_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
+from raftlog.machine.values.type_tree import UnsupportedType
+from raftlog.server.console.result_times import with_times
+from raftlog.util.annotations import hints_of
 from raftlog.util.text import printable
 
 P = ParamSpec("P")
@@ -83,6 +86,9 @@ class ConsolePage:
     If your commands return errors as results, define `explain_rejection(command, result)` in the view's module. It
     gets a command's name and result, and returns a sentence to mark the command as rejected in the list of newest
     entries, or None.
+
+    In the result of a method, the console shows an `int` as a time or a duration if it is annotated with
+    `msgspec.Meta(extra={"counts": unit})`. The unit is "epoch microseconds", "epoch milliseconds" or "milliseconds".
 
     The view must not block. If it raises an exception, the error appears on the page and in the node's log. For the
     example, a class `Stock` in stock.py sets `console_view = "stock:view"`. The view has a search field and a
@@ -395,6 +401,12 @@ def explain(error: MachineError) -> str:
         return sentence(str(error))
     if isinstance(reason := fields.get("reason", fields.get("sentence")), str) and reason:
         return sentence(reason)
+    with suppress(NameError, UnsupportedType):  # a field without a usable type stays a number
+        for name, annotation in hints_of(kind, include_extras=True, may_import=False).items():
+            if type(fields.get(name)) is int:
+                fields[name] = with_times(
+                    fields[name], annotation, UTC
+                )  # the browser rewrites a message's times
     text = inspect.cleandoc(kind.__doc__ or "").partition("\n\n")[0].replace("\n", " ")
     if not text or text.startswith(f"{kind.__name__}("):  # `dataclass` makes up a missing docstring
         text = _WORD_BOUNDARY.sub(" ", kind.__name__).lower()

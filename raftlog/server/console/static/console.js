@@ -67,7 +67,7 @@ function showTabs(state, machine) {
 
 function showEntries(state) {
   showAll($("#entries"), state.entries, ({ index, time, text: call, internal, outcome, reason }) => {
-    const result = outcome && make("span", { className: "outcome" }, make("b", {}, outcome), reason && ` ${reason}`);
+    const result = outcome && make("span", { className: "outcome" }, make("b", {}, outcome), reason && ` ${inZone(reason)}`);
     const what = make("span", { className: "what" }, make("span", { className: internal ? "call internal" : "call" }, call), result);
     return make("li", { className: outcome ?? "" }, make("span", { className: "at" }, `${index} ${clock(time)}`), what);
   });

@@ -31,7 +31,7 @@ export const clock = (seconds) => moment(new Date(seconds * 1000)).slice(-8);
 
 // The forms in which a node writes a time into a message, each with its offset from UTC.
 const TIMES = [
-  /(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d)(?:\.\d{3}([+-]\d\d:\d\d)| UTC\b(?![+-]))/g,
+  /(\d{4}-\d\d-\d\d \d\d:\d\d(?::\d\d)?)(?:\.\d{3}([+-]\d\d:\d\d)| UTC\b(?![+-]))/g,
   /[A-Z][a-z]+day (\d+ [A-Z][a-z]+ \d{4} \d\d:\d\d:\d\d)(?:\.\d+)? (?:[A-Za-z]+ \((?=UTC))?UTC([+-]\d\d:\d\d)?\)?/g,
 ];
 
