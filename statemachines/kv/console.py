@@ -3,13 +3,13 @@
 import time
 from collections.abc import Sequence
 from datetime import datetime
-from hashlib import blake2b
 from itertools import pairwise
 from typing import Any
 
 from raftlog import CallFailed, ConsolePage, MachineError, Method, has_shard_tag
 from statemachines.kv import MAX_TTL, Entry, IfVersion, KeyValue, Mismatch, NoHistory, NotKept, Put
 from statemachines.kv.moments import parse_moment
+from statemachines.kv.previews import digest_keys, digest_rollback
 from statemachines.kv.values import (
     MAX_KEYS,
     MAX_OPERATIONS,
@@ -108,11 +108,11 @@ async def keys(page: ConsolePage) -> None:
             errors={Mismatch: "This key exists already. Open it to edit its value."},
         ),
         # The root has no such button, and `delete_prefix` has no form, whose empty field would mean every key.
-        await _delete_folder(page, prefix, count) if prefix.endswith("/") and count else None,
+        await _delete_folder(page, prefix) if prefix.endswith("/") and count else None,
     )
 
 
-async def _delete_folder(page: ConsolePage, prefix: str, count: int) -> object:
+async def _delete_folder(page: ConsolePage, prefix: str) -> object:
     """Return the action that deletes a folder, unless its keys change before the confirmation."""
     if not page.may_write:
         return None
@@ -121,21 +121,27 @@ async def _delete_folder(page: ConsolePage, prefix: str, count: int) -> object:
     listing = await page.call(KeyValue.list_keys, prefix, limit=MAX_OPERATIONS, keys_only=True)
     names = [entry.key for entry in listing.entries]
     is_listed = listing.after is None and _fits_transaction(names)
-    count = len(names) if is_listed else count
+    count, digest = len(names), digest_keys(names)
+    if not is_listed:
+        try:
+            count, digest = await page.call(KeyValue.preview_deletion, prefix)
+        except CallFailed:  # a leader of an earlier release lacks the query
+            return "This folder cannot be checked for a deletion now."
 
     def report(outcome: ConsolePage, result: TxnResult | int) -> None:
         if isinstance(result, TxnResult):
             result = sum(each.count for each in result.results if isinstance(each, Deleted))
         outcome.line(f"Deleted {_keys(result)}.")
 
-    # Naming the keys also spares a key that arrives after the recheck. A larger folder fits no transaction.
+    # Naming the keys also spares a key that arrives after the recheck. A larger folder fits no transaction,
+    # so its command compares the digest.
     return page.action(
         "Delete this folder",
         f"Delete {prefix!r} with its {_keys(count)}, including all subfolders? This cannot be undone.",
-        KeyValue.txn if is_listed else KeyValue.delete_prefix,
-        {"then": [Delete(name) for name in names]} if is_listed else {"prefix": prefix},
+        KeyValue.txn if is_listed else KeyValue.delete_as_previewed,
+        {"then": [Delete(name) for name in names]} if is_listed else {"prefix": prefix, "digest": digest},
         destructive=True,
-        recheck=f"delete {count} keys {_digest(names)}",
+        recheck=f"delete {digest}",
         report=report,
     )
 
@@ -148,10 +154,6 @@ def _fits_transaction(names: Sequence[str], value_bytes: int = 0) -> bool:
 
 def _spans_shards(page: ConsolePage, prefix: str) -> bool:
     return page.is_sharded and not has_shard_tag(prefix)
-
-
-def _digest(shown: object) -> str:
-    return blake2b(repr(shown).encode(), digest_size=16).hexdigest()
 
 
 def _breadcrumbs(page: ConsolePage, path: str) -> None:
@@ -328,7 +330,7 @@ async def _render_changes(page: ConsolePage, prefix: str, key: str | None) -> No
             shown = differences = [] if difference is None else [difference]
             is_last = is_complete = True
     except (ValueError, NoHistory, NotKept) as error:
-        page.error(str(error))
+        page.error(f"The changes cannot be shown: {error}.")
         if isinstance(error, NotKept):
             page.line(page.link("Changes since the oldest version", **scope, since=error.oldest))
         return
@@ -388,17 +390,22 @@ def _roll_back(
             return
         outcome.line("Wrote {}, deleted {} and skipped {}.".format(*map(_keys, counts)))
 
-    # A transaction also excludes a change after the recheck, but holds only so much.
-    versions = [(each.key, each.new.version if each.new else 0) for each in undone]
+    # Either command excludes a change after the recheck. A transaction holds only so much, but also works during a
+    # rolling upgrade, and however many other keys with the prefix have come and gone.
+    digest = digest_rollback(undone)
     command: Method[..., ..., Any]
     given: dict[str, object]
     if _fits_transaction([each.key for each in undone], sum(len(put.value) for put in puts)):
-        conditions = [IfVersion(name, "==", version) for name, version in versions]
+        conditions = [IfVersion(each.key, "==", each.new.version if each.new else 0) for each in undone]
         command, given = KeyValue.txn, {"conditions": conditions, "then": [*puts, *deletes]}
-    elif key is None:
-        command, given = KeyValue.roll_back_keys, {"prefix": prefix, "to": since}
     else:
-        command, given = KeyValue.roll_back_key, {"key": key, "to": since}
+        command = KeyValue.roll_back_as_previewed
+        given = {
+            "prefix": prefix if key is None else key,
+            "to": since,
+            "digest": digest,
+            "is_key": key is not None,
+        }
     which = f"the keys that begin with {prefix!r}" if prefix else "all keys of the store"
     return page.action(
         "Roll back",
@@ -407,6 +414,6 @@ def _roll_back(
         command,
         given,
         destructive=True,
-        recheck=f"roll back {_digest((versions, [each.old and each.old.version for each in undone]))}",
+        recheck=f"roll back {digest}",
         report=report,
     )

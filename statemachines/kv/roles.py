@@ -8,7 +8,14 @@ from statemachines.kv import DeletePrefix, Get, KeyValue, Operation, Put, Scan
 _ARGUMENTS: Mapping[object, tuple[str, str]] = {
     **dict.fromkeys((KeyValue.get, KeyValue.get_entry, KeyValue.expires_at), ("read", "key")),
     **dict.fromkeys(
-        (KeyValue.scan, KeyValue.list_keys, KeyValue.count, KeyValue.store_version), ("read", "prefix")
+        (
+            KeyValue.scan,
+            KeyValue.list_keys,
+            KeyValue.count,
+            KeyValue.store_version,
+            KeyValue.preview_deletion,
+        ),
+        ("read", "prefix"),
     ),
     **dict.fromkeys(
         (
@@ -25,7 +32,14 @@ _ARGUMENTS: Mapping[object, tuple[str, str]] = {
         ("write", "key"),
     ),
     **dict.fromkeys(
-        (KeyValue.delete_prefix, KeyValue.roll_back_keys, KeyValue.roll_back_page), ("write", "prefix")
+        (
+            KeyValue.delete_prefix,
+            KeyValue.roll_back_keys,
+            KeyValue.roll_back_page,
+            KeyValue.delete_as_previewed,
+            KeyValue.roll_back_as_previewed,
+        ),
+        ("write", "prefix"),
     ),
     **dict.fromkeys((KeyValue.key_history, KeyValue.get_as_of, KeyValue.diff_key), ("read", "key")),
     **dict.fromkeys((KeyValue.list_as_of, KeyValue.changes_since, KeyValue.diff_keys), ("read", "prefix")),

@@ -22,7 +22,7 @@ from raftlog import (
     command,
     query,
 )
-from statemachines.conversions import converting
+from statemachines.conversions import LogTime, Milliseconds, converting
 from statemachines.kv import arguments
 from statemachines.kv.events import BulkDeleted, Changed
 from statemachines.kv.history import Bounds, BulkDeletion, History, Write, snapshot_records
@@ -30,6 +30,7 @@ from statemachines.kv.index import LiveItems, cut_keys, cut_prefix
 from statemachines.kv.operations import ITEM_OVERHEAD, KEY_OVERHEAD, DryRun, add_to_number, holds, stored_size
 from statemachines.kv.paging import count_keys, first_page, walk_folder
 from statemachines.kv.past import PastReader
+from statemachines.kv.previews import digest_keys, digest_rollback
 from statemachines.kv.sharding import merge_listings, merge_pages, reject_lease, shard_keys, tagged_prefix
 from statemachines.kv.snapshot import (
     CHUNK_BYTES,
@@ -85,6 +86,7 @@ from statemachines.kv.values import (
     Operations,
     Overflow,
     Page,
+    PreviewOutdated,
     Put,
     Puts,
     QuotaExceeded,
@@ -162,7 +164,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     part_roles = "statemachines.kv.roles:part_roles"
     varies_with_shards: ClassVar[tuple[str, ...]] = (
         "store_version", "list_keys", "get_as_of", "list_as_of", "key_history", "changes_since", "diff_key",
-        "diff_keys", "roll_back_key", "roll_back_keys",
+        "diff_keys", "roll_back_key", "roll_back_keys", "roll_back_as_previewed",
     )  # fmt: skip
     """The methods that add up the versions of all shards, or that may be given the version of another shard."""
     _helper_classes: ClassVar[tuple[type, ...]] = (History, Bounds, LiveItems, _Lease)
@@ -376,6 +378,14 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         assert isinstance(result, Deleted)
         return result.count
 
+    @command(errors=(KeyTooLong, PreviewOutdated, TooLarge, Unsupported), shard_by=tagged_prefix)
+    def delete_as_previewed(self, context: Context, prefix: str, digest: str) -> int:
+        """Run `delete_prefix`, unless a key has come or gone since `preview_deletion` returned `digest`."""
+        _require_level(context, _PREVIEW_LEVEL)
+        if digest != self.preview_deletion(prefix)[1]:
+            raise PreviewOutdated
+        return self.delete_prefix(context, prefix)
+
     @command(errors=(KeyTooLong, NotANumber, Overflow, TooLarge, Unsupported, QuotaExceeded), shard_by="key")
     def increment(self, context: Context, key: str, by: Int64 = 1) -> int:
         """Add `by`, which may be negative, to a number that is stored as decimal text, and return the sum.
@@ -405,7 +415,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         return self._version
 
     @command(errors=(NoSuchLease,), shard_by=reject_lease)
-    def renew_lease(self, context: Context, lease: int) -> int:
+    def renew_lease(self, context: Context, lease: int) -> Milliseconds:
         """Give a lease its whole TTL again, and return that TTL in milliseconds."""
         ttl = self.__require_lease(lease).ttl
         self.__extend_lease(context, lease)
@@ -459,7 +469,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         return self.__entry(key, keys_only=False) if key in self._items else None
 
     @query(shard_by="key")
-    def expires_at(self, key: str) -> int | None:
+    def expires_at(self, key: str) -> LogTime | None:
         """Return the earliest log time at which a key expires, or None if the key is absent or has no TTL."""
         return self._expiring[key][1] if key in self._expiring and key in self._items else None
 
@@ -515,6 +525,12 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     def count(self, prefix: str = "") -> int:
         """Return the number of keys that start with `prefix`."""
         return count_keys(self._keys, prefix)
+
+    @query(shard_by=tagged_prefix)
+    def preview_deletion(self, prefix: str) -> tuple[int, str]:
+        """Return the number of keys that start with `prefix`, and a digest of their names for `delete_as_previewed`."""
+        count = count_keys(self._keys, prefix)
+        return count, digest_keys(islice(self._keys.irange(prefix), count))
 
     @query(shard_by=tagged_prefix, merge=lambda call, versions: merge_versions(versions))
     def store_version(self, prefix: str = "") -> int:
@@ -665,6 +681,24 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         except TooLarge:
             raise TooManyChanges from None
         return RolledBack(*_counts(operations, differences), past.version)
+
+    @command(
+        errors=(*_PAST_ERRORS, PreviewOutdated, TooLarge, TooManyChanges, QuotaExceeded, Unsupported),
+        shard_by=lambda call: [call.prefix] if call.is_key else tagged_prefix(call),
+    )
+    def roll_back_as_previewed(
+        self, context: Context, prefix: str, to: Moment, digest: str, is_key: bool = False
+    ) -> RolledBack:
+        """Run `roll_back_keys`, or with `is_key` `roll_back_key`, unless it would differ from the console's preview."""
+        _require_level(context, _PREVIEW_LEVEL)
+        past = self.__past()
+        if is_key:
+            differences = list(filter(None, [past.difference(prefix, past.resolve(to), past.version)]))
+        else:
+            differences = past.all_differences(prefix, past.resolve(to))
+        if digest != digest_rollback(differences):
+            raise PreviewOutdated
+        return self.roll_back_key(context, prefix, to) if is_key else self.roll_back_keys(context, prefix, to)
 
     @command(errors=(*_PAST_ERRORS, TooLarge, QuotaExceeded, Unsupported), shard_by=tagged_prefix)
     def roll_back_page(
@@ -1395,6 +1429,8 @@ _KEPT_EXPIRY_LEVEL = 10
 """The first feature level at which a value keeps its expiry if a subclass's `_write` raises."""
 _CONDITIONAL_EXPIRY_LEVEL = 12
 """The first feature level at which a conditional write keeps the key's TTL, lease or session."""
+_PREVIEW_LEVEL = 12
+"""The first feature level with the commands that check a preview."""
 _DEFAULT_QUOTA = Quota(DEFAULT_QUOTA, is_default=True)
 _TIMER_OVERHEAD = 800
 """The bytes that a TTL or a lease counts towards the quota."""

@@ -8,7 +8,7 @@ import msgspec
 
 import raftlog
 from raftlog import MachineError
-from statemachines.conversions import IN_MILLISECONDS
+from statemachines.conversions import IN_MILLISECONDS, LogTime, Milliseconds
 from statemachines.kv.readable import ReadableOrAbsent, ReadableValue
 from statemachines.kv.version_ranges import FOREIGN_VERSION, may_be_in_range
 
@@ -155,6 +155,10 @@ class TooManyChanges(MachineError):
         )
 
 
+class PreviewOutdated(MachineError):
+    """Another client has changed the keys since the preview; nothing was changed."""
+
+
 class Versioned(ReadableValue, msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A value with its version."""
 
@@ -188,9 +192,9 @@ class Entry(ReadableOrAbsent, msgspec.Struct, frozen=True, array_like=True, gc=F
     version: int
     size: int
     """The length of the value in bytes."""
-    ttl: int | None = None
+    ttl: Milliseconds | None = None
     """The milliseconds that the key or its lease has left, at least 1; None without a TTL."""
-    expires_at: int | None = None
+    expires_at: LogTime | None = None
     """The earliest time at which the key expires, in microseconds since the Unix epoch; None without a TTL."""
     lease: int | None = None
     session: bool = False
@@ -213,11 +217,11 @@ class LeaseInfo(msgspec.Struct, frozen=True, array_like=True):
     """A lease with one page of its keys."""
 
     lease: int
-    granted_ttl: int
+    granted_ttl: Milliseconds
     """The milliseconds for which each renewal extends the lease."""
-    ttl: int
+    ttl: Milliseconds
     """The milliseconds that the lease has left, at least 1."""
-    expires_at: int
+    expires_at: LogTime
     """The earliest time at which the lease expires, in microseconds since the Unix epoch."""
     keys: tuple[str, ...]
     after: str | None
@@ -389,7 +393,7 @@ class Change(ReadableOrAbsent, msgspec.Struct, frozen=True, array_like=True, gc=
     value: bytes | None
     """The new value, or None if the key was removed."""
     version: int
-    time: int
+    time: LogTime
     """The log time of the change, in microseconds since the Unix epoch."""
     previous: Versioned | None
     """The replaced value, or None if the key was absent or that value was erased."""
@@ -454,7 +458,7 @@ class HistoryUsage(msgspec.Struct, frozen=True, array_like=True):
     versions: int
     bytes: int
     oldest: int
-    oldest_time: int
+    oldest_time: LogTime
 
 
 class Usage(msgspec.Struct, frozen=True, array_like=True):

@@ -50,6 +50,7 @@ def test_a_key_or_prefix_must_lie_within_a_role(allows, key, may_read, may_write
             )
         ),
         allows(KeyValue.diff_key, key, 1),
+        allows(KeyValue.preview_deletion, key),
         allows(KeyValue.get_many, ["shop/a", key]),
         allows(KeyValue.txn, [IfValue(key, "==", None)]),
         *(allows(KeyValue.txn, [], [], [operation]) for operation in (Get(key), Scan(key))),
@@ -61,6 +62,8 @@ def test_a_key_or_prefix_must_lie_within_a_role(allows, key, may_read, may_write
         allows(KeyValue.roll_back_key, key, 1),
         allows(KeyValue.roll_back_page, key, 1, 2),
         allows(KeyValue.roll_back_keys, key, 1),
+        allows(KeyValue.roll_back_as_previewed, key, 1, ""),
+        allows(KeyValue.delete_as_previewed, key, ""),
     ]
     for operation in (Put(key, b""), Delete(key), DeletePrefix(key), Increment(key)):
         writes += [allows(KeyValue.txn, [], [operation]), allows(KeyValue.txn, [], [], [operation])]
