@@ -89,7 +89,8 @@ def _response(request: web.BaseRequest, refused: HttpRefused) -> web.Response:
         response.headers["Retry-After"] = "1"
     if refused.status == 401:
         # With `Basic`, a browser would hold a script's request for its password dialog, and hide the rejection.
-        is_script = request.headers.get("Sec-Fetch-Dest") == "empty" and "Authorization" in request.headers
+        has_credentials = "Authorization" in request.headers or request.get_extra_info("peercert")
+        is_script = request.headers.get("Sec-Fetch-Dest") == "empty" and has_credentials
         response.headers["WWW-Authenticate"] = (
             "Bearer" if is_script else 'Basic realm="raftlog: any name, and a token as password"'
         )

@@ -48,13 +48,15 @@ def change_list(server, directory, **changed):
 
 
 @asynccontextmanager
-async def guarded(directory):
+async def guarded(directory, *, mutual=False):
     authority = Authority(directory)
     authority.certify_node("n1", (), days=1)
     for name in CALLERS:
         authority.certify_client(name, days=1)
     write_list(directory, CALLERS)
-    tls = TlsFiles(directory / "ca.pem", directory / "n1.pem", directory / "n1.key", token="admin")
+    tls = TlsFiles(
+        directory / "ca.pem", directory / "n1.pem", directory / "n1.key", mutual=mutual, token="admin"
+    )
     ports = {"http": HERE, "front_end": HERE, "tls": tls, "access": directory / "access.toml"}
     async with member_of_all(directory / "data", KeyValue, MACHINES, **ports) as server:
         yield server

@@ -6,6 +6,7 @@ import itertools
 import json
 import os
 import shutil
+import subprocess
 import tempfile
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -13,16 +14,37 @@ from typing import Any
 
 import aiohttp
 import pytest
+from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, load_pem_private_key, pkcs12
+from cryptography.x509 import load_pem_x509_certificate
 
+from raftlog.transport.tls import TlsFiles
 from tests.support.polling import PollingTimeout, until
 
 PROGRAM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
 needs_browser = pytest.mark.skipif(PROGRAM is None, reason="needs chromium")
+needs_nss_tools = pytest.mark.skipif(
+    shutil.which("pk12util") is None, reason="needs pk12util of libnss3-tools"
+)
 
 _FLAGS = """
 --headless --disable-gpu --disable-quic --no-first-run --disable-background-networking --disable-component-update
 --disable-sync --hide-scrollbars --remote-debugging-port=0
 """.split()  # noqa: SIM905 - one a line would be a page
+_AIM = """(selector, label) => {
+  const isWanted = (each) => each.matches(selector) && each.checkVisibility() && each.innerText.startsWith(label);
+  const found = [...document.querySelectorAll(selector)].find(isWanted);
+  if (!found) return null;
+  window.hasMissed = true;
+  window.aiming = new AbortController();
+  addEventListener("click", (event) => {
+    window.hasMissed = !event.composedPath().some((each) => each instanceof Element && isWanted(each));
+    if (window.hasMissed) event.preventDefault(), event.stopImmediatePropagation();
+  }, { capture: true, once: true, signal: window.aiming.signal });
+  found.scrollIntoView({ block: "center" });
+  const box = found.getClientRects()[0];
+  return { x: box.x + box.width / 2, y: box.y + box.height / 2 };
+}"""
+"""A function that returns the middle of an element, and discards the next click unless it hits such an element."""
 
 
 class Page:
@@ -90,18 +112,19 @@ class Page:
             )
 
     async def click(self, label: str, within: str = "body") -> None:
-        """With the mouse, on the first link, button or summary in sight whose text begins so."""
-        found = (
-            f"[...document.querySelectorAll({json.dumps(within + ' :is(a, button, summary, code)')})]"
-            f".find(each => each.checkVisibility() && each.innerText.startsWith({json.dumps(label)}))"
-        )
-        # One script finds and measures the element, because the page may replace it at any time.
-        box = await self.until(
-            f"(each => each && (each.scrollIntoView({{block: 'center'}}), each.getClientRects()[0].toJSON()))({found})"
-        )
-        place = {"x": box["x"] + box["width"] / 2, "y": box["y"] + box["height"] / 2}
-        for kind in ("mousePressed", "mouseReleased"):
-            await self.send("Input.dispatchMouseEvent", type=kind, button="left", clickCount=1, **place)
+        """Click with the mouse on the first link, button or summary in sight whose text begins with `label`.
+
+        The page may move or replace the element at any time. A click that misses has no effect, and is repeated.
+        """
+        aim = f"({_AIM})({json.dumps(within + ' :is(a, button, summary, code)')}, {json.dumps(label)})"
+
+        async def hits() -> bool:
+            place = await self.until(aim)
+            for kind in ("mousePressed", "mouseReleased"):
+                await self.send("Input.dispatchMouseEvent", type=kind, button="left", clickCount=1, **place)
+            return not await self.run("window.aiming?.abort(), window.hasMissed")
+
+        await until(hits, what=f"a click on {label!r} in {within}", interval=0.05)
 
     async def type(self, selector: str, text: str) -> None:
         """In the place of what a field has."""
@@ -117,9 +140,11 @@ class Page:
 
 
 @contextlib.asynccontextmanager
-async def browser() -> AsyncIterator[Page]:
-    """Start one with an empty profile."""
+async def browser(identity: TlsFiles | None = None) -> AsyncIterator[Page]:
+    """Start a browser with an empty profile. It trusts the CA of `identity`, and presents that certificate."""
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as profile:
+        if identity is not None:
+            await asyncio.to_thread(_install_identity, Path(profile), identity)
         root = ["--no-sandbox"] if os.geteuid() == 0 else []  # it does not start as root otherwise
         process = await asyncio.create_subprocess_exec(
             PROGRAM,
@@ -127,6 +152,7 @@ async def browser() -> AsyncIterator[Page]:
             *root,
             f"--user-data-dir={profile}",
             "about:blank",
+            env=None if identity is None else {**os.environ, "HOME": profile},
             stdout=asyncio.subprocess.DEVNULL,
             stderr=asyncio.subprocess.DEVNULL,
         )
@@ -142,6 +168,28 @@ async def browser() -> AsyncIterator[Page]:
         finally:
             process.terminate()
             await process.wait()
+
+
+def _install_identity(profile: Path, identity: TlsFiles) -> None:
+    """Fill the certificate store of a browser whose home is its profile, and preselect the certificate."""
+    (store := profile / ".pki" / "nssdb").mkdir(parents=True)
+    key = load_pem_private_key(identity.key.read_bytes(), None)
+    certificate = load_pem_x509_certificate(identity.cert.read_bytes())
+    bundle = pkcs12.serialize_key_and_certificates(
+        b"client", key, certificate, None, BestAvailableEncryption(b"test")
+    )
+    (profile / "client.p12").write_bytes(bundle)
+    for line in (
+        ["certutil", "-N", "--empty-password"],
+        ["certutil", "-A", "-n", "ca", "-t", "C,,", "-i", identity.ca],
+        ["pk12util", "-i", profile / "client.p12", "-W", "test"],
+    ):
+        subprocess.run([*line, "-d", f"sql:{store}"], check=True, stdin=subprocess.DEVNULL)
+    choice = {"auto_select_certificate": {"https://127.0.0.1:*,*": {"setting": {"filters": [{}]}}}}
+    (profile / "Default").mkdir()
+    (profile / "Default" / "Preferences").write_text(
+        json.dumps({"profile": {"content_settings": {"exceptions": choice}}})
+    )
 
 
 async def _target(session: aiohttp.ClientSession, profile: Path) -> str:

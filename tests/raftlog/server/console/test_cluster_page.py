@@ -12,9 +12,10 @@ from raftlog.client import Client
 from raftlog.client.cluster_file import reserve_ports
 from raftlog.core.settings import Settings
 from raftlog.server import Address, Server
+from raftlog.transport.tls import TlsFiles
 from statemachines.kv import KeyValue
 from tests.raftlog.server.access.support import change_list, guarded
-from tests.raftlog.server.console.browser import Page, browser, needs_browser
+from tests.raftlog.server.console.browser import Page, browser, needs_browser, needs_nss_tools
 from tests.support.polling import until
 from tests.support.servers import HERE, options
 
@@ -87,7 +88,9 @@ async def test_the_console_shows_and_controls_the_cluster(page: Page, tmp_path: 
             "n3 does not respond. Start it again, or replace it with raftlog member replace", "#problems"
         )
         await page.shows("No more nodes may fail", "#problems")
-        assert "127.0.0.1" not in await page.run("document.querySelector('#problems').innerText")
+        problems = await page.run("document.querySelector('#problems').innerText")
+        assert "127.0.0.1" not in problems
+        assert "certificate" not in problems
         await second.aclose()
         await page.shows("no member can be replaced", "#problems")
         assert "member replace" not in await page.run("document.body.innerText")
@@ -122,6 +125,30 @@ async def test_a_revoked_token_is_told_apart_from_a_silent_node(page: Page, tmp_
         change_list(server, tmp_path, reader=[])
         await page.shows("Access denied", "#health")
         assert "does not respond" not in await page.run("document.body.innerText")
+
+
+@pytest.mark.slow
+@needs_nss_tools
+@pytest.mark.parametrize("name", ["admin", "reader"])
+async def test_the_name_in_a_client_certificate_gives_the_role(tmp_path: Path, name: str) -> None:
+    identity = TlsFiles(tmp_path / "ca.pem", tmp_path / f"{name}.pem", tmp_path / f"{name}.key")
+    async with guarded(tmp_path, mutual=True) as server, browser(identity) as page:
+        await page.send("Emulation.setTimezoneOverride", timezoneId="Asia/Tokyo")
+        await page.go(f"https://{server.http_address}/#/kv")
+        await page.shows("Keys: 0")
+        if name == "admin":
+            await page.click("Put a key", "#view")
+            await page.type("#confirm [name=key]", "mine")
+            await page.click("Put a key", "#confirm")
+            await page.shows("set_if_version('mine'", "#entries")
+        else:
+            await page.until("document.querySelector('#method-put button').disabled")
+            assert await page.run("document.querySelector('#view').innerText.includes('Put a key')") is False
+        await page.shows("its certificate is valid until", "#problems")
+        assert "UTC" not in await page.run("document.querySelector('#problems').innerText")
+        change_list(server, tmp_path, **{name: []})
+        await page.shows("Access denied", "#health")
+        await page.shows(name, "#problems")
 
 
 @pytest.mark.medium

@@ -23,7 +23,7 @@ from raftlog.client.engine.watchdog import Verdict, Watchdog
 from raftlog.server import Address
 from raftlog.server.console import machine_page
 from statemachines.kv import HistoryLimits, KeyValue, Put
-from statemachines.lock import Locks
+from statemachines.lock import Held, Locks
 from statemachines.queue import Queue
 from statemachines.sql import Sql, Statement
 from statemachines.topics import Topics
@@ -376,6 +376,56 @@ async def test_a_rollback_changes_what_its_preview_has_counted(console, count):
         assert await users(client) == {"user/temporary": b""}
 
 
+@pytest.mark.parametrize("count", [1, 1100])
+@pytest.mark.parametrize("label", ["Roll back", "Delete this folder"])
+async def test_a_key_that_arrives_just_before_the_command_is_spared(console, monkeypatch, label, count):
+    dispatch = machine_page.dispatch
+
+    async def overtaken(request, machine, options, method, arguments):
+        if not method.call.is_query:
+            await client.call(KeyValue.put, "user/unseen", b"")
+        return await dispatch(request, machine, options, method, arguments)
+
+    async with with_history(client := console[1]):
+        since = await client.call(KeyValue.store_version)
+        await client.call(KeyValue.put_many, [Put(f"user/{number}", b"") for number in range(count)])
+        place = "kv?prefix=user/" + (f"&since={since}" if label == "Roll back" else "")
+        async with opened(console, place) as (page, _, _):
+            monkeypatch.setattr(machine_page, "dispatch", overtaken)
+            await act(page, label, f"{count:,} key")
+            if count == 1:  # the transaction names its keys
+                await page.shows("eleted 1 key", "#note")
+                assert await users(client) == {"user/unseen": b""}
+            else:
+                await page.shows("nothing was changed. Another client has changed the keys since", "#note")
+                assert await client.call(KeyValue.count, "user/") == count + 1
+                await page.run("import('./machine.js').then(machine => machine.showMachine(true))")
+                monkeypatch.setattr(machine_page, "dispatch", dispatch)
+                await act(page, label, f"{count + 1:,} keys")
+                await page.shows(f"eleted {count + 1:,} keys", "#note")
+
+
+async def test_results_errors_and_entries_show_times_with_units(console):
+    page, client, _ = console
+    lease = await client.call(Locks.acquire, "timed", "first", "10min")
+    await client.call(Locks.acquire, "timed", "second", "90min", wait=True)
+    ends = f"{datetime.fromtimestamp(lease.ends // 1_000_000, ZoneInfo('Asia/Tokyo')):%F %T}"
+    await page.send("Emulation.setTimezoneOverride", timezoneId="Asia/Tokyo")
+    async with opened(console, "locks"):
+        await page.click("look(", "#methods")
+        await page.type("#method-look [name=name]", "timed")
+        await page.click("Query", "#method-look")
+        await page.shows(f"token={lease.token}, ends={ends},", "#method-look output")
+        await page.shows("ttl=1 hour 30 minutes", "#method-look output")
+        with pytest.raises(Held):
+            await client.call(Locks.acquire, "timed", "third", "1min")
+        await page.shows("acquire('timed', 'third', '1min'", "#entries")
+        await page.shows(f"ends: {ends})", "#entries")
+    await page.send("Emulation.setTimezoneOverride", timezoneId="")
+    await client.call(Locks.leave, "timed", "second")
+    await client.call(Locks.release, "timed", lease.token)
+
+
 async def test_a_folder_is_not_deleted_with_a_key_that_has_replaced_another(console):
     await console[1].call(KeyValue.put, "swap/seen", b"")
     async with opened(console, "kv?prefix=swap/") as (page, client, _):
@@ -586,13 +636,18 @@ async def test_an_endless_select_ends_with_its_timeout(console, tmp_path, monkey
     monkeypatch.setattr(Sql, "max_query_steps", 1 << 60)
     monkeypatch.setattr(machine_page, "_QUERY_SECONDS", 4.0)
     async with (
-        member_of_all(tmp_path, Sql, {}, http=HERE, machine_name="sql") as server,
+        member_of_all(tmp_path, KeyValue, {"sql": Sql}, http=HERE, machine_name="kv") as server,
         opened((console[0], None, server), "sql") as (page, _, _),
     ):
         endless = "with recursive s(n) as (select 1 union all select n + 1 from s) select count(*) from s"
         await page.type("#view textarea", endless)
-        await page.click("Run", "#view .field")
-        await page.until("Boolean(document.querySelector('#view .error'))")
+
+        async def has_timed_out():
+            await page.click("Run", "#view .field")
+            await page.until("Boolean(document.querySelector('#view:not([aria-busy]) .error'))")
+            return begun  # on a busy host, the timeout may pass before the query begins
+
+        await until(has_timed_out)
         await until(lambda: len(ended) == len(begun) > 0, timeout=60, what="the end of the query")
 
 
@@ -664,11 +719,11 @@ async def test_records_are_read_from_an_offset_or_a_time(console):
 
 async def test_a_lock_is_taken_from_its_holder(console):
     async with opened(console, "locks") as (page, client, _):
-        for holder in (MARKUP, "next"):
-            await client.call(Locks.acquire, "reports", holder, "10min", wait=True)
-        await page.shows(f"reports {MARKUP} 1")
+        lease = await client.call(Locks.acquire, "reports", MARKUP, "10min")
+        await client.call(Locks.acquire, "reports", "next", "10min", wait=True)
+        await page.shows(f"reports {MARKUP} {lease.token}")
         await act(page, "Release", "only the token protects")
-        await page.shows("reports next 2")
+        await page.shows(f"reports next {lease.token + 1}")
         await page.type("#view input", "other")
         await page.press("Enter")
         await page.shows("No held lock begins with 'other'.")
