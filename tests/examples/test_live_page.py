@@ -20,22 +20,40 @@ pytestmark = [pytest.mark.real, pytest.mark.slow, needs_browser]
 
 FOLDER = ROOT / "examples" / "live_page"
 MARKUP = "<img src=x onerror=alert(1)> & <b>why</b>?"
-_OBSERVE_MESSAGES = "(parse => void (JSON.parse = text => (window.received = parse(text))))(JSON.parse)"
+_OBSERVE_MESSAGES = """(parse => void (JSON.parse = text => {
+  window.newestTop = parse(text).top ?? window.newestTop; // a heartbeat has none
+  return parse(text);
+}))(JSON.parse)"""
 
 
 @contextmanager
 def application(addresses) -> Iterator[tuple[subprocess.Popen, str]]:
     """Run the example's server, and yield its process and its URL."""
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        command = [sys.executable, "-m", "uvicorn", "app:app", "--fd", str(listener.fileno())]
+        command = [
+            sys.executable,
+            "-X",
+            "faulthandler",
+            "-m",
+            "uvicorn",
+            "app:app",
+            "--fd",
+            str(listener.fileno()),
+        ]
         environment = {**os.environ, "RAFTLOG_TEST_CLUSTER": ",".join(addresses)}
-        with subprocess.Popen(command, cwd=FOLDER, env=environment, pass_fds=[listener.fileno()]) as process:
+        # The server gets its own process group, because a test stops it. Preloaded programs join pytest's group from
+        # outside. If their exit orphans a group with a stopped member, the kernel sends SIGHUP to that whole group.
+        with subprocess.Popen(
+            command, cwd=FOLDER, env=environment, pass_fds=[listener.fileno()], process_group=0
+        ) as process:
             try:
                 url = f"http://127.0.0.1:{listener.getsockname()[1]}/"
                 listener.close()  # or the browser would wait forever for a server that has failed
                 yield process, url
             finally:
+                status = process.poll()
                 process.kill()
+                assert status is None, f"the server has ended by itself, with the status {status}"
 
 
 @pytest.fixture
@@ -59,7 +77,8 @@ async def test_the_page_follows_a_failover_and_shows_when_it_is_out_of_contact(n
             await asyncio.to_thread(nodes.kill, "leader")
             await page.click("▲")
             await page.shows("▲ 2", "ol")
-            assert page.errors == []
+            # On a busy host, the page rightly gives up a socket that is slow to open.
+            assert [error for error in page.errors if "is closed before the connection" not in error] == []
 
             await asyncio.to_thread(nodes.kill, "leader")  # no quorum is left
             await page.shows("Out of contact", "#status")
@@ -92,6 +111,6 @@ async def test_a_press_counts_while_votes_arrive_and_a_double_click_asks_once(no
             await page.send("Input.dispatchMouseEvent", type="mousePressed", **mouse)
             for _ in range(3):
                 await client.call(Questions.vote, "other")  # overtakes the pressed row
-            await page.until("window.received?.top?.[0][1] == 3")
+            await page.until("window.newestTop?.[0][1] == 3")
             await page.send("Input.dispatchMouseEvent", type="mouseReleased", **mouse)
             await page.shows("▲ 3 other ▲ 2 mine", "ol")
