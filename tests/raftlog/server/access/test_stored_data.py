@@ -42,9 +42,9 @@ pytestmark = [pytest.mark.real, pytest.mark.medium]
 MARK = "Zx81pin"
 MACHINES = ("cards", "vault", "sql")
 CALLERS = {"reader": ["read"], "writer": ["write"], "clerk": ["write:cards"], "admin": ["admin"]}
-SLOW_DELETE = f"""
+SLOW_INSERT = f"""
     with recursive n (i) as (select 1 union all select i + 1 from n limit 50000)
-    delete from pins where pin = "{MARK}" or pin in n or (select max(i) from n) = 0
+    insert into pins select i from n where i = "{MARK}"
 """
 PAGE = PageQuery("pins").encode_call()
 QUERIES = [
@@ -169,7 +169,7 @@ async def test_only_an_administrator_sees_a_value_that_no_query_returns(tmp_path
             await client.call(Cards.issue, "gold", MARK)
             await client.outcome(Cards.issue, "", MARK)
             await client.call(Vault.hide, MARK)
-            await client.call(Sql.execute, [Statement("create table pins (pin)"), Statement(SLOW_DELETE)])
+            await client.call(Sql.execute, [Statement("create table pins (pin)"), Statement(SLOW_INSERT)])
         async with http_of(server, tmp_path, "admin") as http:
             state = {}
             while MARK not in str(state.get("nodes")) + str(state.get("problems")) + str(
