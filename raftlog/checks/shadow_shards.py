@@ -18,6 +18,7 @@ from raftlog.core.ids import Index
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.default_dicts import DefaultDicts, remove_added_keys
 from raftlog.machine.applying.partial_updates import run_with_final_check
+from raftlog.machine.builtin.shard_identity import restrict_lookups
 from raftlog.machine.division import attributes_marked
 from raftlog.machine.method import Call
 from raftlog.machine.protocols import ReadsLogClock
@@ -160,6 +161,7 @@ class ShadowShards:
         for child in children:
             try:
                 own = _detached(context)
+                restrict_lookups(child.machine, own._shard)
                 call = partial(
                     run_with_final_check, child.machine, getattr(child.machine, name), *others, own
                 )

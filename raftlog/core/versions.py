@@ -156,7 +156,7 @@ NAMES_ENVIRONMENT = 11
 COMMANDS_ARE_ATOMIC = 12
 """The first level at which every call is a transaction, and a command may leave only what a restore brings back."""
 CHECKS_SHARD_KEYS = 12
-"""The first level at which a shard's state has its numbers, and a command fails if it stores another shard's key."""
+"""The first level at which a shard's state has its numbers, and a call fails if it stores or misses a foreign key."""
 SANDBOXES_COMMANDS = 12
 """The first level at which a command's clocks and randomness come from the log, and its side effects are rejected."""
 LOGS_SECRETS = 12

@@ -6,7 +6,8 @@ The hash is a stored format: it decides where existing data is, so no release ma
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
 from functools import partial
-from operator import attrgetter
+from itertools import takewhile
+from operator import attrgetter, eq
 from typing import Any, Final, TypeAlias
 from uuid import UUID
 
@@ -97,6 +98,22 @@ def has_shard_tag(prefix: str) -> bool:
     return prefix.partition("{")[2].find("}") > 0
 
 
+def key_of_range(start: Any = None, stop: Any = None, *, prefix: Any = None, reverse: bool = False) -> Any:
+    """Return a key whose shard has all rows in a range of a table, or None if the rows may be in several shards."""
+    if isinstance(prefix, tuple) and prefix:
+        return prefix
+    if isinstance(start, tuple) and isinstance(stop, tuple):
+        return start if start and start[:1] == stop[:1] else None
+    has_bounds = isinstance(start, str | bytes) and type(start) is type(stop)
+    shared = start[: sum(takewhile(bool, map(eq, start, stop)))] if has_bounds else None
+    for stem in (prefix, shared):
+        if isinstance(stem, str | bytes) and has_shard_tag(
+            stem if isinstance(stem, str) else stem.decode("latin-1")
+        ):
+            return stem
+    return None
+
+
 def _key_bytes(key: object) -> bytes:
     """Return a key as text, so that methods which take the same key as different types agree on its shard."""
     match key:
@@ -131,11 +148,23 @@ class ShardNumbers(msgspec.Struct, frozen=True):
         """Raise TypeError if a key of the attribute at `place`, such as `Points.balances`, belongs to another shard."""
         if self.is_foreign(key):
             raise TypeError(
-                f"{place} is divided by key, and its key {key!r:.100} belongs to shard "
-                f"{shard_of_entry(key, self.shards)}, but the command runs in shard {self.shard} of {self.shards}, "
-                "where calls with that key would not find the entry: give the keys the same {tag}, or make a call for "
-                "each key (`raftlog docs splitting`)"
+                f"{self._mismatch(place, key, 'command')}, where calls with that key would not find the entry: give "
+                "the keys the same {tag}, or make a call for each key (`raftlog docs splitting`)"
             )
+
+    def lookup_error(self, place: str, key: object) -> TypeError:
+        """Return the error for a call that has looked for another shard's key in the attribute at `place`."""
+        return TypeError(
+            f"{self._mismatch(place, key, 'call')}, which cannot know whether that key exists: give the keys the same "
+            "{tag}, or make a call for each key. If the method is meant to see only its own shard, name it in "
+            "varies_with_shards (`raftlog docs splitting`)"
+        )
+
+    def _mismatch(self, place: str, key: object, call: str) -> str:
+        return (
+            f"{place} is divided by key, and its key {key!r:.100} belongs to shard "
+            f"{shard_of_entry(key, self.shards)}, but the {call} runs in shard {self.shard} of {self.shards}"
+        )
 
 
 class ShardRule:

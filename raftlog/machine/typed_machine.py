@@ -358,7 +358,7 @@ class Machine(StateMachine):
 
     def query(self, query: bytes) -> Result:
         if self._raftlog_plan is not None and (state := idle_state(self)) is not None:
-            return state.run_query(self, Machine.query, self, query)
+            return state.query(self, Machine.query, query)
         table = self._queries
         try:
             call = table.decode(query)
@@ -476,7 +476,7 @@ def _wrap_overrides(cls: Any) -> None:
     def in_query(query: Callable[..., Result]) -> Callable[..., Result]:
         def call(self: Machine, body: bytes) -> Result:
             state = idle_state(self)
-            return query(self, body) if state is None else state.run_query(self, query, self, body)
+            return query(self, body) if state is None else state.query(self, query, body)
 
         return call
 

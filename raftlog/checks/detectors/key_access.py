@@ -9,13 +9,11 @@ from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import cache, partial
-from itertools import takewhile
-from operator import eq
 from types import FrameType
 from typing import Any, Final
 
 from raftlog.machine import tracking
-from raftlog.machine.shard_key import has_shard_tag
+from raftlog.machine.shard_key import key_of_range
 from raftlog.machine.state_kinds import access_to, prepare_calls
 from raftlog.machine.values.type_tree import is_table
 
@@ -53,7 +51,7 @@ class KeyAccess:
             )
             if arguments and operation in _ONE_KEY:
                 self.keys.append((name, arguments[0]))
-            elif operation == "range" and (key := _key_of_range(*arguments, **options)) is not None:
+            elif operation == "range" and (key := key_of_range(*arguments, **options)) is not None:
                 self.keys.append((name, key))
             elif (
                 takes_keys and len(arguments) == 1 and isinstance(arguments[0], Mapping | Set | list | tuple)
@@ -98,22 +96,6 @@ def _decode_watched(names: Sequence[str], decode: Callable[..., Any], name: str,
 def _encode_unwatched(encode: Callable[..., bytes], name: str, value: Any, is_strict: bool = False) -> bytes:
     is_watched = "_is_watched" in vars(type(value))
     return encode(name, _as_instance_of(type(value).__bases__[0], value) if is_watched else value, is_strict)
-
-
-def _key_of_range(start: Any = None, stop: Any = None, *, prefix: Any = None, reverse: bool = False) -> Any:
-    """Return a key whose shard has all rows in a range of a table, or None if the rows may be in several shards."""
-    if isinstance(prefix, tuple) and prefix:
-        return prefix
-    if isinstance(start, tuple) and isinstance(stop, tuple):
-        return start if start and start[:1] == stop[:1] else None
-    has_bounds = isinstance(start, str | bytes) and type(start) is type(stop)
-    shared = start[: sum(takewhile(bool, map(eq, start, stop)))] if has_bounds else None
-    for stem in (prefix, shared):
-        if isinstance(stem, str | bytes) and has_shard_tag(
-            stem if isinstance(stem, str) else stem.decode("latin-1")
-        ):
-            return stem
-    return None
 
 
 def _watched(container: Any) -> Any:

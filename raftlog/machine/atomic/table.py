@@ -20,6 +20,8 @@ from raftlog.machine.atomic.key_codec import END, FIRST
 from raftlog.machine.atomic.limits import MAX_KEY_BYTES, ROW_OVERHEAD, TableLimitExceeded
 from raftlog.machine.atomic.store import Store
 from raftlog.machine.atomic.transaction import ABSENT, Mode, StoredTable, TableType, scan
+from raftlog.machine.shard_key import key_of_range
+from raftlog.machine.tracking.key_lookups import check_miss, running_scope
 
 Parts = TypeVar("Parts", bound=tuple[object, ...])
 _SHOWN_ROWS = 5
@@ -114,6 +116,8 @@ class Table[K, V](MutableMapping[K, V]):
             raise KeyError(key) from None
         value: V = store.transaction.get(table, packed)
         if value is ABSENT:
+            if table.type.is_by_key:
+                check_miss(table.type.place, key)
             raise KeyError(key)
         return value
 
@@ -124,7 +128,9 @@ class Table[K, V](MutableMapping[K, V]):
         except TypeError:
             hash(key)
             return False
-        return store.transaction.has(table, packed)
+        if not (exists := store.transaction.has(table, packed)) and table.type.is_by_key:
+            check_miss(table.type.place, key)
+        return exists
 
     def __setitem__(self, key: K, value: V) -> None:
         store, table = self._parts
@@ -220,6 +226,10 @@ class Table[K, V](MutableMapping[K, V]):
                 raise TypeError(
                     f"the range of {table.type.place} compares datetimes with and without a time zone"
                 )
+        if table.type.is_by_key and (scope := running_scope()) is not None:
+            owner = key_of_range(start, stop, prefix=prefix)
+            if scope.forbids(owner) and not any(self._scan(low, high, reverse=False)):
+                raise scope.shard.lookup_error(table.type.place, owner)
         return (
             (keys.unpack(key), store.transaction.get(table, key, stored))
             for key, stored in self._scan(low, high, reverse=reverse)

@@ -194,7 +194,7 @@ def _as_apply(apply: Callable[..., Result]) -> Callable[..., Result]:
 def _as_query(query: Callable[..., Result]) -> Callable[..., Result]:
     def atomic_query(self: Any, body: bytes) -> Result:
         if (state := idle_state(self)) is not None:
-            return state.run_query(self, atomic_query, self, body)
+            return state.query(self, atomic_query, body)
         store: Store = self._raftlog_store
         try:
             result = (

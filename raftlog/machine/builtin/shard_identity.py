@@ -13,10 +13,12 @@ import msgspec
 from raftlog.core.versions import CHECKS_SHARD_KEYS
 from raftlog.machine.method import command
 from raftlog.machine.protocols import KnowsItsShard
-from raftlog.machine.shard_key import ShardNumbers
-from raftlog.machine.sharding import why_wrong_shard
-from raftlog.machine.state_kinds import run_hook, unwrapped_class
+from raftlog.machine.shard_key import NotShardable, ShardNumbers
+from raftlog.machine.sharding import call_in, fits_any_shard, shard_of, why_wrong_shard
+from raftlog.machine.split_risks import is_ready_made, varying_names
+from raftlog.machine.state_kinds import run_hook, unwrapped_class, unwrapped_machine
 from raftlog.machine.state_machine import Context, StateMachine
+from raftlog.machine.tracking.state import tracked_state
 from raftlog.machine.typed_machine import Machine, method_name_in
 
 SHARD_IDENTITY: Final = 6
@@ -39,8 +41,8 @@ class ShardIdentity(Machine):
     def __init__(self) -> None:
         self.numbers: ShardNumbers | None = None
         self._on_declared: Callable[[int, int, bool, Context], None] | None = None
-        self._class: type[StateMachine] = type(self)
-        """The user's class, once `attach` has been called."""
+        self._machine: StateMachine | None = None
+        """The user's state machine, once `attach` has been called."""
 
     def attach(self, machine: StateMachine, context: Context) -> None:
         """Serve this instance of the user's state machine, whose commands get this context."""
@@ -49,14 +51,16 @@ class ShardIdentity(Machine):
             if isinstance(machine, KnowsItsShard)
             else None
         )
-        self._class = unwrapped_class(type(machine))
+        self._machine = machine
         self._restrict(context)
 
     def _restrict(self, context: Context) -> None:
         context._shard = numbers = self.numbers
+        machine = self if self._machine is None else self._machine
         context._check_timer_key = (
-            None if numbers is None else partial(_check_timer_key, self._class, numbers)
+            None if numbers is None else partial(_check_timer_key, unwrapped_class(type(machine)), numbers)
         )
+        restrict_lookups(machine, numbers)
 
     @command
     def declare(self, context: Context, shard: int, shards: int, is_child: bool) -> None:
@@ -66,7 +70,7 @@ class ShardIdentity(Machine):
 
     @command
     def record(self, context: Context, shard: int, shards: int) -> None:
-        """Store the shard's numbers, so that all later commands may store keys and set timers only for this shard."""
+        """Store the shard's numbers, so that all later calls may use keys and set timers only for this shard."""
         if context.level >= CHECKS_SHARD_KEYS:
             self.numbers = ShardNumbers(shard, shards)
             self._restrict(context)
@@ -86,6 +90,29 @@ class ShardIdentity(Machine):
     def restore(self, chunks: Iterable[bytes], version: int) -> None:
         for chunk in map(_decode_chunk, chunks):
             self.numbers = ShardNumbers(chunk.shard, chunk.shards)
+
+
+def restrict_lookups(machine: StateMachine, numbers: ShardNumbers | None) -> None:
+    """Let the calls of an instance fail when they miss a key of another shard. None allows all lookups."""
+    if (state := tracked_state(inner := unwrapped_machine(machine))) is not None:
+        state.lookup_rule = (
+            None if numbers is None else (numbers, partial(_expects_all_keys, type(inner), numbers))
+        )
+
+
+def _expects_all_keys(machine: type[StateMachine], numbers: ShardNumbers, body: bytes) -> bool:
+    """Return whether a call takes a missing key for absent from the whole state machine.
+
+    A call without a key does not: it runs in all shards, or in a shard that its caller has named.
+    """
+    try:
+        call = call_in(machine, body)
+        # A ready-made method may look for misplaced keys that it has listed itself, such as expired keys.
+        if call.ids[0] in varying_names(machine) or is_ready_made(machine, call):
+            return False
+        return shard_of(call, body, numbers.shards) is not None or fits_any_shard(call, body)
+    except NotShardable:
+        return False
 
 
 def _check_timer_key(machine: type[StateMachine], numbers: ShardNumbers, call: bytes) -> None:

@@ -17,8 +17,12 @@ class ByKey:
     release has stored in the wrong shard. The same holds for the keys of a `KeyValue` subclass, but not for the state
     that your own `keep_keys` divides.
 
+    A command or query with a shard key also fails if it looks up another shard's key and finds nothing, as with `[]`,
+    `get`, `in`, `pop`, `discard` or a table's `range`. Calls without a key, such as merged queries, may miss any key.
+    The check does not see a frozenset, a copy of the attribute, or `other.intersection(self.members)`.
+
     If a method is meant to see only its own shard's entries, name it in the class attribute `varies_with_shards`, a
-    tuple. Trials and dry runs then accept it.
+    tuple. Its lookups may then miss, and trials and dry runs accept it.
 
     Example:
         carts: Annotated[dict[str, list[str]], ByKey]

@@ -17,6 +17,7 @@ from msgspec import inspect as shapes
 
 from raftlog.machine.serialization import MachineRefused, map_deep
 from raftlog.machine.tracking.containers import TrackedDict, TrackedList
+from raftlog.machine.tracking.key_lookups import checking_class
 from raftlog.machine.values.codec import array_head, map_head
 from raftlog.machine.values.nodes import TextType, walk_type
 from raftlog.machine.values.type_tree import type_tree
@@ -26,7 +27,7 @@ _ITEMS_AT_A_TIME: Final = 2_000
 """The number of items encoded in one call, which holds the GIL for about a millisecond."""
 _encode = msgspec.msgpack.Encoder().encode
 _NO_ENCODING = (TypeError, ValueError, OverflowError)
-COPIED: Final = (dict, list, TrackedDict, TrackedList)
+COPIED: Final = (dict, list, TrackedDict, TrackedList, checking_class(TrackedDict))
 """The containers that msgspec encodes as they are, and whose `copy` is a plain dict or list."""
 
 _IMMUTABLE_TYPES = (

@@ -1,9 +1,10 @@
-"""The write barrier, which makes every call a transaction on ordinary objects. Reads are never intercepted.
+"""The write barrier, which makes every call a transaction on ordinary objects. Only shards intercept reads.
 
 - `state`: `TrackedState`, which begins, commits and rolls back the calls of one instance.
 - `plan`: which attributes of a class are tracked, and how.
 - `undo_log`: the writes of the running call.
 - `containers`, `objects`, `heaps`: make dicts, lists, sets, stored objects and `heapq` log their writes.
+- `key_lookups`: in a shard, fails a lookup that misses another shard's key.
 - `adoption`: the containers and objects that belong to a state.
 - `commit`: checks what a command has written, and adopts its new values.
 - `trackers`, `container_trackers`, `record_trackers`: what a commit does for each annotated type.

@@ -17,6 +17,7 @@ from raftlog.machine.shard_key import ShardNumbers
 from raftlog.machine.tracking.adoption import StoredNodes
 from raftlog.machine.tracking.commit import Commit
 from raftlog.machine.tracking.containers import Tracked
+from raftlog.machine.tracking.key_lookups import LookupScope, check_lookups_in
 from raftlog.machine.tracking.new_values import NewValues
 from raftlog.machine.tracking.plan import Plan
 from raftlog.machine.tracking.tracker_builder import prototype_of, why_untrackable
@@ -81,6 +82,9 @@ class TrackedState:
         """The frame that runs the present call."""
         self._is_query = False
         self._shard: ShardNumbers | None = None
+        self.lookup_rule: tuple[ShardNumbers, Callable[[bytes], bool]] | None = None
+        """In a shard: its numbers, and whether an encoded call must fail when it misses another shard's key."""
+        self.lookup_scope: LookupScope | None = None
         self._commit: Commit | None = None
         self.vetoes: list[Callable[[], None]] = []
         """Functions to call before the running command commits, which may raise to fail it."""
@@ -128,6 +132,8 @@ class TrackedState:
         self, machine: Any, apply: Callable[..., Result], command: bytes, context: CallContext
     ) -> Result:
         """Run `apply(machine, command, context)` as one transaction, which commits only if the result is OK."""
+        if self.lookup_rule is not None:
+            apply = partial(self._check_lookups, apply)
         outer = self._begin(machine, context._shard, is_query=False)
         outer_machine, context._atomic_machine = context._atomic_machine, machine
         try:
@@ -145,6 +151,8 @@ class TrackedState:
         end: int,
     ) -> None:
         """Do the work of `StateMachine.apply_run`, with a transaction for each command."""
+        if self.lookup_rule is not None:
+            apply = partial(self._check_lookups, apply)
         outer = self._begin(machine, context._shard, is_query=False)
         outer_machine, context._atomic_machine = context._atomic_machine, machine
         try:
@@ -193,6 +201,22 @@ class TrackedState:
             for context, outer_machine, _ in before:
                 context._atomic_machine = outer_machine
 
+    def query(self, machine: Any, query: Callable[..., Result], body: bytes) -> Result:
+        """Run `query(machine, body)`, and undo its changes."""
+        if self.lookup_rule is not None:
+            query = partial(self._check_lookups, query)
+        return self.run_query(machine, query, machine, body)
+
+    def _check_lookups(self, call: Callable[..., Result], machine: Any, body: bytes, *args: Any) -> Result:
+        """Run a shard's command or query, in which missing another shard's key raises TypeError."""
+        assert self.lookup_rule is not None, "only a shard checks lookups"
+        (shard, is_checked), members, places = self.lookup_rule, self._read(machine), {}
+        for name in self.plan.keyed:
+            check_lookups_in(container := members.get(name))
+            places[id(container)] = f"{self._owner}.{name}"
+        scope = self.lookup_scope = LookupScope(shard, partial(is_checked, body), places)
+        return scope.run(call, machine, body, *args)
+
     def run_query(self, machine: Any, work: Callable[..., R], *args: Any) -> R:
         """Run a query, and undo its changes."""
         outer = self._begin(machine, None, is_query=True)
@@ -212,6 +236,7 @@ class TrackedState:
 
     def _begin(self, machine: Any, shard: ShardNumbers | None, *, is_query: bool) -> Any:
         """Open a call that the caller's frame runs, and return the state whose call this thread was running."""
+        self.lookup_scope = None  # an interrupted query may have left its scope open
         if self._call is not None:
             self.end_query(machine)
         before, members = self._members, self._read(machine)
@@ -228,6 +253,7 @@ class TrackedState:
 
     def prepare(self, machine: Any) -> None:
         """Check and adopt what the running command has written. It can still be rolled back. Raises TypeError."""
+        self.lookup_scope = None
         if self._commit is None:
             self._commit = self._plain_commit if self._is_plain(self._read(machine)) else self._check(machine)
 
