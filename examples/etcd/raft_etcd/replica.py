@@ -19,13 +19,18 @@ class Replica:
 
     def __init__(self, node: OwnNode) -> None:
         self.node = node
+        self._local = node.with_local_reads()
 
     async def call(self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Run a command through the leader, or a query on this node's state."""
+        """Run a command through the leader, or a linearizable query."""
         return await _retry(lambda: self.node.call(0, method, *args, **kwargs))
 
+    async def read_locally(self, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Run a query on this node's state, which may be stale."""
+        return await _retry(lambda: self._local.call(0, method, *args, **kwargs))
+
     async def catch_up(self) -> None:
-        """Make the next query linearizable."""
+        """Make the next local read linearizable."""
         await _retry(lambda: self.node.catch_up(0))
 
 

@@ -27,9 +27,8 @@ class Services:
         await self._replica.call(Etcd.announce, str(self._node.id), f"http://{self._node.advertised}")
 
     async def range(self, request: pb.RangeRequest) -> pb.RangeResponse:
-        if not request.serializable:
-            await self._replica.catch_up()
-        return pb.RangeResponse.FromString(await self._replica.call(Etcd.read, _body(request)))
+        run = self._replica.read_locally if request.serializable else self._replica.call
+        return pb.RangeResponse.FromString(await run(Etcd.read, _body(request)))
 
     async def put(self, request: pb.PutRequest) -> pb.PutResponse:
         return pb.PutResponse.FromString(await self._replica.call(Etcd.put, _body(request)))
@@ -41,9 +40,9 @@ class Services:
         if not is_read_only(request):
             return pb.TxnResponse.FromString(await self._replica.call(Etcd.txn, _body(request)))
         reads = [each.range for each in (*request.success, *request.failure)]
-        if not (reads and all(read.serializable for read in reads)):
-            await self._replica.catch_up()
-        return pb.TxnResponse.FromString(await self._replica.call(Etcd.read_txn, _body(request)))
+        is_serializable = reads and all(read.serializable for read in reads)
+        run = self._replica.read_locally if is_serializable else self._replica.call
+        return pb.TxnResponse.FromString(await run(Etcd.read_txn, _body(request)))
 
     async def compact(self, request: pb.CompactRequest) -> pb.HeaderResponse:
         revision = await self._replica.call(Etcd.compact, request.revision)
@@ -74,11 +73,10 @@ class Services:
         )
 
     async def lease_leases(self, request: pb.Empty) -> pb.LeaseListResponse:
-        await self._replica.catch_up()
         return pb.LeaseListResponse.FromString(await self._replica.call(Etcd.list_leases))
 
     async def member_list(self, request: pb.Empty) -> pb.MemberListResponse:
-        urls = (await self._replica.call(Etcd.summary)).client_urls
+        urls = (await self._replica.read_locally(Etcd.summary)).client_urls
         return pb.MemberListResponse(
             members=[
                 pb.Member(
@@ -93,7 +91,7 @@ class Services:
         )
 
     async def status(self, request: pb.Empty) -> pb.StatusResponse:
-        summary, status = await self._replica.call(Etcd.summary), self._node.status(0)
+        summary, status = await self._replica.read_locally(Etcd.summary), self._node.status(0)
         size = max(summary.size, 1)  # etcd's file is never empty, so a client may divide by its size
         return pb.StatusResponse(
             header=pb.ResponseHeader(revision=summary.revision),

@@ -140,7 +140,7 @@ class WatchStream:
         while behind := [
             each.next_revision for each in self._watches.values() if each.next_revision <= revision
         ]:
-            batch = await self._replica.call(Etcd.changes_from, min(behind))
+            batch = await self._replica.read_locally(Etcd.changes_from, min(behind))
             for id, watch in list(self._watches.items()):
                 await self._advance(id, watch, batch)
             revision = max(revision, batch.last)
@@ -172,7 +172,7 @@ class WatchStream:
         watch.next_revision = max(watch.next_revision, batch.last + 1)
 
     async def _revision(self) -> int:
-        return (await self._replica.call(Etcd.summary)).revision
+        return (await self._replica.read_locally(Etcd.summary)).revision
 
     async def _respond(self, revision: int, response: pb.WatchResponse) -> None:
         response.header.revision = revision

@@ -1,11 +1,12 @@
 """`OwnNode`, the API through which a front end calls the node in its own process."""
 
 import asyncio
+import copy
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Never, ParamSpec, TypeVar
+from typing import Any, Never, ParamSpec, Self, TypeVar
 
 import msgspec
 
@@ -88,6 +89,8 @@ class OwnNode:
     The `group` argument of the methods is relative to the front end's state machine: 0 is its own group, whichever id
     that has in the cluster, and 1 to `attached_groups` are its attached groups.
 
+    Queries are linearizable, unless you call them through `with_local_reads`.
+
     Commands are sent without a session. If a response is lost, the call raises `CallUnknown`, and only the front
     end's client can decide whether to retry. A call made while serving a connection needs the role of that
     connection's client.
@@ -96,8 +99,8 @@ class OwnNode:
     Both count as internal errors, except that `serve` may raise `ConnectionError`, `TimeoutError` or `CallError` to
     end a connection.
 
-    For a placed state machine, the front end runs on every node. Unless `is_local`, calls are forwarded, queries are
-    linearizable, and `leader`, `members` and the like are as of the last `catch_up`, `wait_for_change` or `events`.
+    For a placed state machine, the front end runs on every node. Unless `is_local`, calls are forwarded, no query is
+    local, and `leader`, `members` and the like are as of the last `catch_up`, `wait_for_change` or `events`.
     While the front end has connections, the node also updates them twice a second. The same holds for an attached
     group unless `has_replica`, except that the node does not update them by itself, and that a command which is still
     queued for forwarding is dropped if its caller is cancelled.
@@ -138,6 +141,7 @@ class OwnNode:
         self._attached_views: dict[int, OwnNode] = {}
         self._attached_as_of = NO_GROUPS
         self._always_forwards = always_forwards
+        self._reads_locally = False
         self.advertised = advertised
         self.has_own_port = has_own_port
         """Whether the front end listens at `--machine-front-end` instead of `--front-end`."""
@@ -262,7 +266,23 @@ class OwnNode:
 
     def machine_by_id(self, machine_id: int) -> OwnNode:
         """Return the `OwnNode` that has this `machine_id`. The state machine may have been split or removed."""
-        return OwnNode(self._context, self._node, self.advertised, GroupId(machine_id), always_forwards=True)
+        other = OwnNode(self._context, self._node, self.advertised, GroupId(machine_id), always_forwards=True)
+        return other.with_local_reads() if self._reads_locally else other
+
+    def with_local_reads(self) -> Self:
+        """Return a view whose queries read this node's replica, which is faster and needs no quorum, but may be stale.
+
+        Such a query reflects every command whose result a front end of this node has received, and after `catch_up`
+        all commands that were acknowledged before. The state machines that the view returns read locally too.
+
+        Example:
+            total = await node.with_local_reads().call(0, Counter.read)
+        """
+        if self._reads_locally:
+            return self
+        view = copy.copy(self)  # shares the queues that keep commands in order
+        view._reads_locally = True
+        return view
 
     def children(self) -> dict[int, Position]:
         """Return the `machine_id` of each shard into which this state machine or shard was split; usually none.
@@ -480,10 +500,10 @@ class OwnNode:
     def call(
         self, group: int, method: Method[..., P, R], /, *args: P.args, **kwargs: P.kwargs
     ) -> Coroutine[object, object, R]:
-        """Submit a command, or run a query on this node's local state, and return an awaitable of the result.
+        """Submit a command, or run a query, and return an awaitable of the result.
 
         A command is submitted before this method returns, so consecutive calls enter the log in order. A query
-        reflects every command whose result a front end of this node has received.
+        is linearizable, and so needs a leader with a quorum, unless this view comes from `with_local_reads`.
 
         Raises:
             MachineError: the method raised one of its declared errors.
@@ -491,9 +511,15 @@ class OwnNode:
                 means that the client lacks the role.
             CallUnknown: the command may or may not have been applied.
         """
+        body = encode_call(method, *args, **kwargs)
         if group and (attached := self._attached().get(group)):
-            return attached.call(0, method, *args, **kwargs)
-        local, body = self._running(group), encode_call(method, *args, **kwargs)
+            return attached._call(0, method, body, reads_locally=self._reads_locally)
+        return self._call(group, method, body, reads_locally=self._reads_locally)
+
+    def _call(
+        self, group: int, method: Method[..., P, R], body: bytes, *, reads_locally: bool
+    ) -> Coroutine[object, object, R]:
+        local = self._running(group)
         if (node := local or self._forwarding(group)) is None:
             return _decode_answer(method, refusal(Kind.FAILED, self._why_not_running(group)))
         dispatcher, role = self._context.dispatcher, AccessRole.READ if is_query(method) else AccessRole.WRITE
@@ -509,9 +535,11 @@ class OwnNode:
         if node.is_sealed(self._group) or (splits and any(self._group in split.parents for split in splits)):
             return _decode_answer(method, self._placed.run_in_order(follow_split))
         if is_query(method):
-            if local and node.applied(self._group) >= dispatcher.front_end_writes.get(self._group, 0):
+            written = dispatcher.front_end_writes.get(self._group, 0)
+            if local and reads_locally and node.applied(self._group) >= written:
                 return _decode_answer(method, node.query(self._group, MACHINE, body), follow_split)
-            return self._query_later(method, body, follow_split, is_local=local is not None)
+            level = Level.at_least(written) if reads_locally else Level.LINEARIZABLE
+            return self._query_later(method, body, level, follow_split, is_local=local is not None)
         command = Command(0, 0, 0, MACHINE, version_of(method), body)
         if local and not self._placed.pending_commands:
             submit = partial(dispatcher.submit, self._group, command)
@@ -551,12 +579,17 @@ class OwnNode:
         writes[self._group] = max(index, writes.get(self._group, 0))
 
     async def _query_later(
-        self, method: Method[..., P, R], body: bytes, follow_split: _FollowSplit, *, is_local: bool
+        self,
+        method: Method[..., P, R],
+        body: bytes,
+        level: Level,
+        follow_split: _FollowSplit,
+        *,
+        is_local: bool,
     ) -> R:
         if not is_local:
             return await _decode_answer(method, self._placed.query(MACHINE, body, method.call), follow_split)
         dispatcher = self._context.dispatcher
-        level = Level.at_least(dispatcher.front_end_writes[self._group])
         return await _decode_answer(method, dispatcher.query(self._group, level, body), follow_split)
 
     async def catch_up(self, group: int) -> None:
@@ -598,10 +631,12 @@ class OwnNode:
                 is_attached=True,
             )
             self._attached_as_of = listed
-            self._attached_views = {
+            views = {
                 number: self._attached_views.get(number) or create(group)
                 for number, group in listed.topology.attached_to(self._group).items()
             }
+            self._attached_views.clear()  # in place, because `with_local_reads` shares the dict
+            self._attached_views.update(views)
         return self._attached_views
 
     def _running(self, group: int) -> Node | None:

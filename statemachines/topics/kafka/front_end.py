@@ -40,7 +40,8 @@ class FrontEnd:
 
     def __init__(self, node: OwnNode, *, wall_ns: Callable[[], int] | None = None) -> None:
         """`wall_ns` is accepted for compatibility, and has no effect: all ages come from log time."""
-        self._node = node
+        # As in Kafka, a broker responds from its own state. A request that needs the latest state catches up first.
+        self._node = node = node.with_local_reads()
         self._routing = Routing(node)
         self._registration = BrokerRegistration(self._routing)
         notifier, topic_list = ChangeNotifier(), TopicList(self._routing)

@@ -264,7 +264,7 @@ async def test_subscriptions_survive_a_first_placement(world):
 async def test_a_connector_continues_in_all_descendants(world):
     (topics,) = await add_placed(world, "topics", Topics)
     for host in world.hosts:
-        host.node.start_background(LinkRunner(own_node_at(world, host, topics)).run())
+        host.node.start_background(LinkRunner(own_node_at(world, host, topics).with_local_reads()).run())
     async with client_of(world, "c", deadline=30) as client:
         await client.call(Topics.add_link, EventsLink(name="all", topic="all", machine="kv"), 1)
         await write(world, 0)

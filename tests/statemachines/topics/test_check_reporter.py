@@ -25,7 +25,7 @@ UNDECODABLE = with_records(Batch.read(batch(b"a", b"b", attributes=1)), b"no gzi
 async def test_lasting_failures_are_reported_until_they_end(world):
     await asyncio.sleep(0.1)  # the command version rises after the feature level
     host = leader_of(world)
-    node = own_node_at(world, host, 0)
+    node = own_node_at(world, host, 0).with_local_reads()
     node.advertised = Address("broker", 9092)
     front_end, call = FrontEnd(node), node.call
 

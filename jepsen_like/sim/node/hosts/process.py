@@ -205,14 +205,16 @@ async def run_links(context: NodeTierContext, server: SimServer) -> None:
 
         def machines(self) -> dict[str, OwnNode]:
             by_name: Mapping[str, OwnNode] = super().machines()
-            return {name: CountingNode(machine.machine_id) for name, machine in by_name.items()}
+            return {
+                name: CountingNode(machine.machine_id).with_local_reads() for name, machine in by_name.items()
+            }
 
         def call(self, *args: Any, **kwargs: Any) -> Coroutine[object, object, Any]:
             if self.leader(0) is not None:  # a node that is cut off may retry as often as it likes
                 context.trace.count("event/link-call")
             return super().call(*args, **kwargs)
 
-    await LinkRunner(CountingNode(META_GROUP)).run()
+    await LinkRunner(CountingNode(META_GROUP).with_local_reads()).run()
 
 
 def _parts_set_aside(platter: DiskContents) -> set[str]:

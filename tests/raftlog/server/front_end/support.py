@@ -38,7 +38,6 @@ class LinesFrontEnd:
         while line := (await reader.readline()).decode().strip():
             calls = [self.node.call(0, Lines.add, each) for each in line.split()]
             await asyncio.gather(*reversed(calls))
-        await self.node.catch_up(0)
         writer.write(" ".join(await self.node.call(0, Lines.all)).encode())
         await writer.drain()
 

@@ -26,9 +26,21 @@ from tests.support.tally import Tally
 
 
 @cluster_test()
+async def test_a_query_is_linearizable_unless_the_front_end_asks_for_a_local_read(world):
+    leader, lagging = leader_of(world), follower_of(world)
+    node = own_node_at(world, lagging, META_GROUP)
+    world.network.slow(leader.name, lagging.name, 100_000)
+    await own_node_at(world, leader, META_GROUP).call(0, Tally.add, "x", 1)
+    local = node.with_local_reads()
+    assert await local.call(0, Tally.read, "x") == 0
+    assert await local.machine_by_id(META_GROUP).call(0, Tally.read, "x") == 0
+    assert await node.call(0, Tally.read, "x") == 1
+
+
+@cluster_test()
 async def test_a_local_query_reflects_the_front_ends_commands_on_every_node(world):
     for host in world.hosts:
-        node = own_node_at(world, host, META_GROUP)
+        node = own_node_at(world, host, META_GROUP).with_local_reads()
         for _ in range(20):
             written = await node.call(0, Tally.add, "x", 1)
             assert await node.call(0, Tally.read, "x") == written
@@ -47,7 +59,7 @@ async def test_a_command_that_fits_no_message_fails_alone(world):
 
 @cluster_test()
 async def test_a_query_reflects_a_command_whose_result_arrived_just_before_it_was_awaited(world):
-    node = own_node_at(world, follower_of(world), META_GROUP)
+    node = own_node_at(world, follower_of(world), META_GROUP).with_local_reads()
     dispatcher = node._context.dispatcher
     real_submit, held = dispatcher.submit, []
 

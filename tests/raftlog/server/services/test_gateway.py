@@ -91,7 +91,7 @@ async def test_links_deliver_once_while_both_ends_move_away_and_back(world):
     await add_placed(world, "sql", Sql, replicas=1)
     await add_placed(world, "store", KeyValue, shards=1, replicas=1)
     for host in world.hosts:
-        host.node.start_background(LinkRunner(own_node_at(world, host, topics)).run())
+        host.node.start_background(LinkRunner(own_node_at(world, host, topics).with_local_reads()).run())
     async with client_of(world, "app", deadline=30) as client:
         await client.call(Sql.execute, [Statement("create table t (id integer primary key)")])
         for link in (

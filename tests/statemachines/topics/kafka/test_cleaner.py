@@ -28,7 +28,7 @@ DAY = 86_400 * 1_000_000
 
 @asynccontextmanager
 async def broker(world, host, log=0):
-    node = own_node_at(world, host, 0)
+    node = own_node_at(world, host, 0).with_local_reads()
     node.advertised = Address(host.name, 9092)
     if log:
         await add_attached(world, "topics", RecordGroup, 1, replicas=1)
