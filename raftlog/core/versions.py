@@ -35,7 +35,7 @@ LEVEL = 12
 - Level 11: `JUDGES_FINAL_STATE`, `STORES_WHOLE_ROWS`, `KEEPS_REBUILT_TABLES` and `NAMES_ENVIRONMENT`.
   Change data capture covers `raise(fail)` in cascades, and `before` triggers that change their own row.
 - Level 12: `COMMANDS_ARE_ATOMIC`, `CHECKS_SHARD_KEYS`, `SANDBOXES_COMMANDS`, `LOGS_SECRETS`, `DIGESTS_WRITES`,
-  `KEEPS_VALUES`, `REQUIRES_UNITS`, `HOLDS_RESTORED_TIMERS`, `KEEPS_DATES` and `GUARDS_SQL_ROWS`.
+  `KEEPS_VALUES`, `REQUIRES_UNITS`, `HOLDS_RESTORED_TIMERS`, `KEEPS_DATES`, `GUARDS_SQL_ROWS` and `LIMITS_RESULTS`.
 
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.
@@ -175,6 +175,8 @@ TIMERS_WAIT_FOR_SPACE = 12
 """The first level at which a timer that would grow the tables beyond their limit waits for space."""
 GUARDS_SQL_ROWS = 12
 """The first level at which `or replace` and drops run no foreign key actions that a program has not asked for."""
+LIMITS_RESULTS = 12
+"""The first level at which a command whose result is too large to send fails, and is rolled back."""
 
 
 class Versions(msgspec.Struct, frozen=True, array_like=True):

@@ -65,7 +65,8 @@ class MachineFault(CallError):
 
     Either the state machine raised an undeclared exception on every replica, or the result is too large to send.
     The message says which. A command that has raised has changed nothing, unless its class saves its state with its
-    own code. The changes of a command whose result is too large remain.
+    own code. A result of over 11 MiB fails its command in the same way. If a smaller result cannot be sent, as
+    when its JSON form is too large, the command's changes remain.
     """
 
     @property

@@ -32,6 +32,7 @@ from raftlog.core.versions import KEEPS_VALUES, LEVEL, REQUIRES_UNITS
 from raftlog.machine.call_layout import Layout, layout_of
 from raftlog.machine.errors import TAG_FIELD, MachineError, error_decoder, union_of
 from raftlog.machine.invalid_defaults import ForbiddenDefaults, lenient_decoder
+from raftlog.machine.result import check_result_size
 from raftlog.machine.serialization import (
     USER_ERRORS,
     MachineRefused,
@@ -181,6 +182,16 @@ class Method(Generic[Direct, Wire, R_co]):  # noqa: UP046 - its variance cannot 
         if self._owner is None:
             raise MachineRefused(f"{self.function.__qualname__} does not belong to a subclass of Machine")
         return Call(self._owner, self)
+
+    def check_direct_result(self, value: object) -> None:
+        """Raise ValueError if a command that was called directly returns more than a node could send."""
+        if value is None:
+            return
+        try:
+            size = len(self.call.encode_result(value))
+        except USER_ERRORS:  # a unit test may return a mock
+            return
+        check_result_size(self.call.where, size)
 
     def add_error(self, error: type[MachineError]) -> None:
         """Declare an error that raftlog itself raises in this method."""

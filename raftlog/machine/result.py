@@ -2,11 +2,14 @@
 
 from collections.abc import Mapping
 from enum import IntEnum
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
 from raftlog.core.ids import Micros
+
+MAX_RESULT_BYTES: Final = (11 << 20) - 64
+"""The max size of a command's encoded return value, which then fits into any message. Replays depend on this number."""
 
 
 class Kind(IntEnum):
@@ -21,7 +24,7 @@ class Kind(IntEnum):
 
     The command's changes are rolled back, except in a state that a class saves with its own code, and in old logs.
 
-    Nodes also use this kind when a command's result is too large to send. The body is then an encoded `Refusal`.
+    Nodes also use this kind when they cannot send an applied command's result. The body is then an encoded `Refusal`.
     """
     BAD_COMMAND = 3
     """Nothing changed: no such method, or arguments that do not decode. The body is an encoded `Refusal`."""
@@ -62,6 +65,15 @@ class Result(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     kind: Kind
     body: bytes = b""
+
+
+def check_result_size(method: str, size: int) -> None:
+    """Raise ValueError if a command's return value of `size` bytes is too large to send."""
+    if size > MAX_RESULT_BYTES:
+        raise ValueError(
+            f"the result of {method} has {size:,} bytes, over the limit of {MAX_RESULT_BYTES:,}: have the command "
+            "return less, and read the rest with queries"
+        )
 
 
 def result_too_large(size: int, limit: int, *, leader: str | None = None) -> Result:

@@ -16,13 +16,14 @@ from typing import Any, ClassVar, Final, get_args, get_origin
 import msgspec
 
 from raftlog.core.entry import Command
-from raftlog.core.versions import FILLS_DEFAULTS, KEEPS_VALUES, LEVEL
+from raftlog.core.versions import FILLS_DEFAULTS, KEEPS_VALUES, LEVEL, LIMITS_RESULTS
 from raftlog.machine import inheritance
 from raftlog.machine.contested_names import resolve_contested_names
 from raftlog.machine.errors import MachineError, collide_as_at_level_11, encode_error, is_declared
 from raftlog.machine.event import AnyEvent
 from raftlog.machine.method import Call, CommandMethod, Method, as_transaction, calls_decoder
-from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.result import MAX_RESULT_BYTES, Kind, Result, check_result_size, refusal
+from raftlog.machine.rollback import rolls_back
 from raftlog.machine.saving.attributes import ClassState, StoredAttribute
 from raftlog.machine.saving.marks import ByKey, marks_of, without_marks
 from raftlog.machine.saving.strategy import SNAPSHOT_METHODS, choose_state, detect_tables
@@ -127,7 +128,7 @@ class Machine(StateMachine):
     - The cost of a transaction follows the change, but undoing a removal from a dict rebuilds that dict.
     - A write that bypasses an object's class is not rolled back: `object.__setattr__(item, name, value)`,
       `list.append(items, item)`. `check_machine` reports such a write.
-    - A command whose result is too large to send has not raised, so its changes remain.
+    - A command whose result exceeds 11 MiB fails, and is rolled back. A plain instance raises `ValueError`.
     - Constants are annotated with `ClassVar`, or with `Final` and a value.
     - A stored `datetime` keeps its `ZoneInfo`. An argument or a result keeps its UTC offset.
     - A method that a command calls is part of that command. To undo only that part, use `Context.savepoint`.
@@ -299,7 +300,11 @@ class Machine(StateMachine):
             return _declared_error(row, error, context.level, self._commands.max_level)
         if value is None:
             return _RETURNED_NONE
-        return Result(_OK, row.encode_result(value, min(context.level, self._commands.max_level)))
+        body = row.encode_result(value, min(context.level, self._commands.max_level))
+        # Without a rollback, a failure would keep the command's changes and drop its events.
+        if len(body) > MAX_RESULT_BYTES and context.level >= LIMITS_RESULTS and rolls_back(type(self)):
+            check_result_size(row.where, len(body))
+        return Result(_OK, body)
 
     def apply_run(
         self, commands: Sequence[Command], context: Context, results: list[Result], end: int

@@ -44,5 +44,6 @@ async def _retry[R](attempt: Callable[[], Awaitable[R]]) -> R:
                     await asyncio.sleep(RETRY_SECONDS)
     except CallUnknown, TimeoutError:  # a command may have been applied, so a retry could apply it twice
         raise Reason.TIMEOUT.error() from None
-    except MachineFault as fault:  # for example, the result is too large for the leader to pass to this node
-        raise EtcdError("INTERNAL", f"the request ran, but has no response: {fault}") from None
+    except MachineFault as fault:  # for example, the result is too large
+        outcome = "failed" if fault.rolled_back else "ran, but has no response"
+        raise EtcdError("INTERNAL", f"the request {outcome}: {fault}") from None

@@ -44,7 +44,7 @@ def call_directly(
     contexts = [each for each in (*args, *kwargs.values()) if isinstance(each, Context)]
     call: Callable[[], Any] = partial(function, machine, *args, **kwargs)
     if state is not None:
-        call = partial(_run_transaction, state, function, machine, args, kwargs, contexts, is_query=is_query)
+        call = partial(_run_transaction, state, function, machine, args, kwargs, contexts, method)
     cls: type = type(machine)
     if (sandbox := sandbox_of(cls)) is None or (contexts and contexts[0].level < SANDBOXES_COMMANDS):
         return call()
@@ -73,8 +73,7 @@ def _run_transaction(
     args: Sequence[Any],
     kwargs: Mapping[str, Any],
     contexts: Sequence[Context],
-    *,
-    is_query: bool,
+    method: Method[..., ..., Any] | None,
 ) -> Any:
     with state.lock:
         if idle_state(machine, contexts[0].level if contexts else None) is None:
@@ -84,11 +83,18 @@ def _run_transaction(
         cls: type = type(machine)
         if (caches := _caches_of(cls)) is not None:
             call = partial(caches.run, call, is_query=False)
-        if is_query:
+        if isinstance(method, QueryMethod):
             return state.run_query(machine, call)
+        if method is not None and state.plan.is_complete:
+            call = partial(_with_limited_result, method, call)
         if (updates := partial_updates_of(cls)) is not None:
             call = partial(updates.run, call, None)
         return state.run_command(machine, contexts, call)
+
+
+def _with_limited_result(method: Method[..., ..., Any], call: Callable[[], Any]) -> Any:
+    method.check_direct_result(result := call())
+    return result
 
 
 def _call_on_copies(

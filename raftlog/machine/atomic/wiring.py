@@ -11,6 +11,7 @@ from functools import cached_property, wraps
 from pathlib import Path
 from typing import Any, Final
 
+from raftlog.core.versions import LIMITS_RESULTS
 from raftlog.machine import inheritance
 from raftlog.machine.atomic.limits import TableLimitExceeded
 from raftlog.machine.atomic.paging import answer_page_query
@@ -63,7 +64,9 @@ def make_atomic(
     creator.__set_name__(cls, STORE)
     for method in methods:
         is_query = isinstance(method, QueryMethod)
-        method.direct = _as_call(method.function, Mode.QUERY if is_query else Mode.COMMAND)
+        method.direct = _as_call(
+            method.function, Mode.QUERY if is_query else Mode.COMMAND, None if is_query else method
+        )
         if state.tables and not is_query:
             method.add_error(TableLimitExceeded)
     _wrap(cls, "apply", _as_apply)
@@ -210,7 +213,9 @@ def _as_query(query: Callable[..., Result]) -> Callable[..., Result]:
     return atomic_query
 
 
-def _as_call(function: Callable[..., Any], mode: Mode) -> Callable[..., Any]:
+def _as_call(
+    function: Callable[..., Any], mode: Mode, command: Method[..., ..., Any] | None = None
+) -> Callable[..., Any]:
     """Wrap a hook, or a method for direct calls. The method may also belong to a base class that is not atomic."""
 
     @wraps(function)
@@ -226,7 +231,10 @@ def _as_call(function: Callable[..., Any], mode: Mode) -> Callable[..., Any]:
 
         def work() -> Any:
             store.transaction.shard = contexts[0][0]._shard if contexts else None
-            return function(self, *args, **kwargs)
+            result = function(self, *args, **kwargs)
+            if command is not None and store.level >= LIMITS_RESULTS:
+                command.check_direct_result(result)  # now, because stored rows cannot be rolled back
+            return result
 
         try:
             if store.is_in_call():

@@ -110,8 +110,9 @@ async def test_a_revision_larger_than_any_raftlog_message_is_split_only_on_reque
     assert len((await call(etcd, "range", **ALL)).kvs) == 20
     with pytest.raises(EtcdError, match="response is too large"):
         await call(etcd, "txn", success=[{"put": {"key": b"a"}}, *[{"range": ALL}] * 127])
-    with pytest.raises(EtcdError, match="the request ran, but has no response"):
+    with pytest.raises(EtcdError, match=r"the request failed: .* changed nothing"):
         await call(etcd, "delete_range", **ALL, prev_kv=True)
+    assert (await call(etcd, "delete_range", **ALL)).deleted == 20
     assert (await call(etcd, "range", **ALL)).count == 0
     async with watching(etcd) as stream:
         await stream.create(**ALL, start_revision=22, prev_kv=True)
