@@ -23,6 +23,7 @@ class Probe(Machine):
 # A node rejects a declared call that the user's class lacks, so the probes declare a name that no call has.
 for _call in (Probe.jepsen_like_write.call, Probe.jepsen_like_read.call):
     _call.declaration = declaration_of("jepsen_like_unchecked", _call.signature_hash)
+    _call.classes = set()  # the wrapper of every state machine serves the probes, whatever its class
 
 PROBE_BODIES = (encode_call(Probe.jepsen_like_write), encode_call(Probe.jepsen_like_read))
 """The encoded probe calls, by which wrappers tell probes from the user's calls."""

@@ -161,7 +161,7 @@ class _PipelineRoute:
         groups: set[GroupId] = set()
         for (name, method), body in calls:
             try:
-                target = self._router().target_of(name, method.owner if method else "")
+                target = self._router().target_of_call(name, method)
                 if target.is_sharded and self._sharded is None:
                     self._sharded = target, None  # a first command without a shard stops the pipeline too
                 if (group := self._group_for(target, method, body)) is None:

@@ -201,7 +201,9 @@ class Router:
         self, name: str, method: Call | None, body: bytes, timeout: float, all_shards: bool
     ) -> Engine | list[Engine] | Result:
         route = name, method.owner if method else ""
-        target = self._sharded.get(route) or await self.find_target(lambda: self.target_of(*route), timeout)
+        target = self._sharded.get(route) or await self.find_target(
+            lambda: self.target_of_call(name, method), timeout
+        )
         if isinstance(target, Result):
             return target
         if not target.is_sharded:
@@ -384,6 +386,13 @@ class Router:
             )
         started = self._engines.get(group)
         return None if started is None else started[0]
+
+    def target_of_call(self, name: str, method: Call | None) -> Target:
+        """Like `target_of`, but also raise NoSuchMachine if the method is another state machine's than the named."""
+        target = self.target_of(name, method.owner if method else "")
+        if name and method is not None and self.directory is not None:
+            self.directory.check_class(name, target.serving_groups[0], method.classes)
+        return target
 
     def target_of(self, name: str, owner: str) -> Target:
         """Return the target of a call according to the cached directory.

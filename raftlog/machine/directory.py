@@ -177,6 +177,21 @@ class MachineDirectory(msgspec.Struct, frozen=True, dict=True):
         candidates = [machine for machine in self.by_age if name in machine.classes]
         return self._choose(candidates, f"of the class {name}")
 
+    def check_class(self, name: str, group: GroupId, classes: Collection[str]) -> None:
+        """Raise NoSuchMachine if a method that these classes have belongs to another state machine than the named.
+
+        A class that no state machine has passes, since a client may declare the methods under any class name.
+        """
+        named = self.of_group(group)
+        if named is None or not self.topology[group].is_public or not set(named.classes).isdisjoint(classes):
+            return
+        for other in self.by_age:
+            if shared := [each for each in other.classes if each in classes]:
+                raise NoSuchMachine(
+                    f"{name} has the class {named.classes[0]}, and the method belongs to {shared[0]}, which "
+                    f"{other.machine_name} runs: call a method of {named.classes[0]}, or name {other.machine_name}"
+                )
+
     def emitting(self, kinds: Collection[str]) -> ServedMachine:
         """Return the one group of `groups_emitting`. Raises NoSuchMachine, also for a sharded state machine."""
         return _unsharded(self.groups_emitting(kinds))

@@ -130,6 +130,7 @@ class Method(Generic[Direct, Wire, R_co]):  # noqa: UP046 - its variance cannot 
         self.__qualname__ = function.__qualname__
         self._owner: type[StateMachine] | None = None
         """The first state machine class that has this method."""
+        self._classes: set[str] = set()
 
     @overload
     def __get__(self, instance: None, owner: type) -> Self: ...
@@ -435,6 +436,8 @@ class Call:
         self.where = f"{owner.__name__}.{method.name}"
         self.owner = owner.name
         """The name of the class that defines the method. Clients route calls by this name."""
+        self.classes = method._classes
+        """The names of all known classes that have the method. Unrelated classes may share a plain mixin."""
         self.version: int = owner.version
         """The version of the class that defines the method."""
         self.is_query = isinstance(method, QueryMethod)

@@ -239,6 +239,7 @@ class Machine(StateMachine):
         is_deferred = _Deferred.is_enabled and cls.__module__.startswith(_READY_MADE) and hooks[0] is Machine
         for method in methods.values():
             method._owner = method._owner or cls
+            method._classes.add(cls.name)
             if not is_deferred:
                 _ = method.call  # validates the signature
         _check_method_names(cls, methods)

@@ -46,7 +46,7 @@ async def test_first_call_of_any_kind_finds_its_machine(world: SimulatedCluster)
             (lambda client: client.outcome(Purse.add, "x", 1), Ok(200)),
             (lambda client: client.call_many(Purse.read, [("x",)] * 2), [Ok(200)] * 2),
             (in_a_pipeline, [300, 400, 500]),
-            (lambda client: client.machine("Purse").call(Tally.read, "x"), 500),
+            (lambda client: client.machine("Purse").call(Purse.read, "x"), 500),
             (lambda client: client.call(Tally.add, "x", 1), 1),
         ]
     ):

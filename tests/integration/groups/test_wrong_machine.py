@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack, suppress
 
 import pytest
 
-from raftlog import CallFailed, CallUnknown
+from raftlog import CallFailed, CallUnknown, Machine, command
 from statemachines.held import LockLost, held
 from statemachines.lock import Locks
 from tests.integration.groups.machines import Notes, Purse, add_machine, remove_machine
@@ -56,6 +56,48 @@ async def test_directory_that_a_pipeline_has_got_binds_the_client_to_its_cluster
         async with client.pipeline() as pipeline:
             await pipeline.call(Purse.add, "x", 1)
         assert client._router.options.cluster_id == node_of(world.hosts[0]).cluster_id
+
+
+@cluster_test()
+async def test_named_machine_rejects_the_method_of_another_machines_class(world: SimulatedCluster) -> None:
+    await add_machine(world, "purse", Purse)
+    async with client_of(world, "c") as client:
+        assert await client.machine("purse").call(Purse.read, "x") == 0
+        with pytest.raises(CallFailed, match="purse has the class Purse, and the method belongs to Tally"):
+            await client.machine("purse").call(Tally.add, "x", 1)
+        with pytest.raises(CallFailed, match="belongs to Tally"):
+            async with client.machine("purse").pipeline() as pipeline:
+                await pipeline.call(Tally.add, "x", 1)
+        assert await client.call(Purse.read, "x") == 0
+
+
+class Greets:
+    @command
+    def greet(self) -> str:
+        return type(self).__name__
+
+
+class Host(Greets, Machine):
+    pass
+
+
+class Guest(Greets, Machine):
+    pass
+
+
+class Stub(Machine):
+    @command
+    def greet(self) -> str:
+        raise AssertionError("only clients have this class")
+
+
+@cluster_test()
+async def test_named_machine_takes_a_shared_method_and_a_clients_own_class(world: SimulatedCluster) -> None:
+    await add_machine(world, "host", Host)
+    await add_machine(world, "guest", Guest)
+    async with client_of(world, "c") as client:
+        assert await client.machine("guest").call(Guest.greet) == "Guest"
+        assert await client.machine("guest").call(Stub.greet) == "Guest"
 
 
 class Diary(Notes):
