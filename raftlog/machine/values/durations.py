@@ -134,9 +134,8 @@ def mapper_of(node: shapes.Type, name: str, default: object = None) -> _Mapper |
             by_class: dict[type, _Mapper] = {}
             for part, mapper in mappers:
                 by_class |= dict.fromkeys((int, timedelta) if is_duration(part) else classes_of(part), mapper)
-            return lambda value, convert: (
-                value if (own := by_class.get(type(value))) is None else own(value, convert)
-            )
+            composite = [mapper for part, mapper in mappers if has_durations(part) and not is_duration(part)]
+            return partial(_map_union, by_class, composite)
         case shapes.CollectionType():
             item = mapper_of(node.item_type, name)
             assert item is not None
@@ -148,7 +147,7 @@ def mapper_of(node: shapes.Type, name: str, default: object = None) -> _Mapper |
         case _:
             assert isinstance(node, OBJECT_TYPES), "only containers and objects have nested types"
             fields = [(each.name, mapper_of(each.type, each.name, each.default)) for each in node.fields]
-            return partial(_map_fields, classes_of(node)[0], [(key, own) for key, own in fields if own])
+            return partial(_map_object, node, classes_of(node)[0], [(key, own) for key, own in fields if own])
 
 
 def _to_timedelta(duration: Any, name: str) -> Any:
@@ -159,6 +158,17 @@ def _to_timedelta(duration: Any, name: str) -> Any:
             return msgspec.convert(duration, timedelta)
         return timedelta(seconds=parse_duration(duration, unit=None))
     return duration
+
+
+def _map_union(
+    by_class: Mapping[type, _Mapper], composite: Sequence[_Mapper], value: Any, convert: _Convert
+) -> Any:
+    if (own := by_class.get(type(value))) is not None:
+        return own(value, convert)
+    if isinstance(value, list | tuple | dict):  # each mapper ignores what cannot be decoded as its type
+        for mapper in composite:
+            value = mapper(value, convert)
+    return value
 
 
 def _map_items(item: _Mapper, value: Any, convert: _Convert) -> Any:
@@ -180,9 +190,28 @@ def _map_dict(key: _Mapper | None, item: _Mapper | None, value: Any, convert: _C
     return {key(k, convert) if key else k: item(v, convert) if item else v for k, v in value.items()}
 
 
-def _map_fields(cls: type, fields: Sequence[tuple[str, _Mapper]], value: Any, convert: _Convert) -> Any:
-    if not isinstance(value, cls):
-        return value
+def _map_object(
+    node: Any, cls: type, fields: Sequence[tuple[str, _Mapper]], value: Any, convert: _Convert
+) -> Any:
+    if isinstance(value, cls):
+        return _map_fields(fields, value, convert)
+    # A list or dict in the object's wire form reaches the method as that object, so it needs units too.
+    tag, mappers = getattr(node, "tag", None), dict(fields)
+    own = [(field, mappers.get(field.name) if has_durations(field.type) else None) for field in node.fields]
+    if isinstance(node, shapes.NamedTupleType) or getattr(node, "array_like", False):
+        head = [] if tag is None else [tag]
+        if isinstance(value, list | tuple) and list(value[: len(head)]) == head:
+            by_position = dict(enumerate((mapper for _, mapper in own), len(head)))
+            return [
+                each if (mapper := by_position.get(at)) is None else mapper(each, convert)
+                for at, each in enumerate(value)
+            ]
+    elif isinstance(value, dict) and (tag is None or value.get(node.tag_field, tag) == tag):
+        return _map_fields([(field.encode_name, mapper) for field, mapper in own if mapper], value, convert)
+    return value
+
+
+def _map_fields(fields: Sequence[tuple[str, _Mapper]], value: Any, convert: _Convert) -> Any:
     changes = {}
     for name, mapper in fields:
         old = value.get(name) if isinstance(value, dict) else getattr(value, name)
