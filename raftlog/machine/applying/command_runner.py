@@ -544,7 +544,6 @@ class CommandRunner:
             names = " or ".join(dict.fromkeys(map(self.method_of, self.commands[start:end])))
             if end == start + 1 and (explanation := self._explain(start)):
                 names = f"{names} ({explanation})"
-                self.max_durations.record(names, took, now)
             self._on_slow(SlowCommand(self.context.index, start, names, took, end - start))
 
     def _explain(self, ordinal: int) -> str:
