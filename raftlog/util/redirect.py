@@ -8,13 +8,15 @@ redirected too. This is the only place that writes into CPython's objects, and i
 import ctypes
 import gc
 from collections.abc import Callable
-from functools import partial
+from functools import partial, update_wrapper
 from types import (
     BuiltinFunctionType,
     ClassMethodDescriptorType,
     FunctionType,
     GetSetDescriptorType,
+    MethodDescriptorType,
     ModuleType,
+    WrapperDescriptorType,
 )
 from typing import Any, ClassVar, Final, TypeAlias
 
@@ -75,6 +77,8 @@ class _Owner:
 
 _IMMUTABLE: Final = 1 << 8
 """`Py_TPFLAGS_IMMUTABLETYPE`."""
+_PLAIN_METHODS: Final = (FunctionType, MethodDescriptorType, WrapperDescriptorType, ClassMethodDescriptorType)
+"""The types of members that accept their instance or class as the first argument."""
 _MAX_FROZEN_BY_PYTHON: Final = 1000
 _switches: Final[list[tuple[Callable[[], None], Callable[[], None]]]] = []
 """For each redirection of a built-in function or class method, the functions that turn it on and off."""
@@ -166,6 +170,9 @@ def override(cls: type, name: str, wrap: Wrap) -> Callable[..., Any]:
                 )
             return in_c(subclass, args, kwargs)
 
+    elif type(original) not in _PLAIN_METHODS:
+        original = _as_function(original)
+
     def assign(member: Any) -> None:
         # A built-in class has its members elsewhere, and an assignment would miss them.
         is_immutable, before = fields.flags & _IMMUTABLE, fields.members
@@ -187,6 +194,19 @@ def override(cls: type, name: str, wrap: Wrap) -> Callable[..., Any]:
     if name in ("__new__", "__init__"):
         fields.vectorcall = None  # a shortcut around both
     return replacement
+
+
+def _as_function(member: Any) -> Callable[..., Any]:
+    """Return a function that binds a class's member to its first argument, as an attribute lookup does, and calls it.
+
+    A library's wrapper, such as one from wrapt, learns its instance only from the binding.
+    """
+    bind = getattr(type(member), "__get__", lambda member, instance, cls: member)
+
+    def call(instance: object, /, *args: Any, **kwargs: Any) -> Any:
+        return bind(member, instance, type(instance))(*args, **kwargs)
+
+    return update_wrapper(call, member, updated=())
 
 
 def with_originals(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -1,5 +1,6 @@
 """Redirects the functions of `clocks`, `randomness` and `effects`, once for each process."""
 
+import inspect
 import os
 import random
 import threading
@@ -55,7 +56,7 @@ def _redirect_source(source: Source, builtins: list[Any]) -> None:
     wrap, owner = partial(hook_for, source), source.owner
     if isinstance(owner, type):
         owner = _defining_class(owner, source.name)  # gevent replaces classes by subclasses
-    member = vars(owner).get(source.name)
+    member = inspect.unwrap(vars(owner).get(source.name))  # a library may have wrapped it
     if type(member) is FunctionType and member.__module__ in (owner.__name__, "random"):
         redirect(member, wrap)  # also for `random.gauss`, which is a bound method
     elif isinstance(owner, type):

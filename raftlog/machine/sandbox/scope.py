@@ -169,6 +169,8 @@ _OBSERVERS: Final = frozenset((
     "warnings", "_py_warnings", "traceback", "loguru", "opentelemetry", "sentry_sdk", "ddtrace", "prometheus_client",
     "pytest", "_pytest", "pytest_timeout", "hypothesis", "freezegun", "time_machine", "ipykernel",
 ))  # fmt: skip
+_WRAPPERS: Final = "opentelemetry.instrumentation."
+"""The prefix of an observer's modules that only pass on their callers' effects. Exports come from other modules."""
 _LOCAL_FUNCTIONS: Final = frozenset(("__del__", "_get_default_tempdir", "_make_self_pipe"))
 _TIMEOUTS: Final = frozenset(("threading", "queue", "selectors", "asyncio", "concurrent", "gevent"))
 """The packages that read a clock only to end a wait, which must end in real time."""
@@ -191,10 +193,13 @@ def find_caller(
     if source and source.kind is SourceKind.CLOCK and frame is not None and package_of(frame) in _TIMEOUTS:
         return None
     caller, is_users = None, False
+    is_effect = source is not None and source.kind is SourceKind.EFFECT
     while frame is not None:
         if (code := frame.f_code) is _RUN:
             return caller
         role = _role_of(frame.f_globals, user_modules)
+        if is_effect and role is _Role.OBSERVER and frame.f_globals["__name__"].startswith(_WRAPPERS):
+            role = _Role.STANDARD
         if role is _Role.LOCAL or code.co_name in _LOCAL_FUNCTIONS:
             return None
         if (role is _Role.OBSERVER and not is_users) or (role is _Role.OWN and caller is None):
