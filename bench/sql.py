@@ -36,7 +36,7 @@ def _row(number: int) -> list[Value]:
 
 def measure_plain_sqlite(directory: pathlib.Path, seconds: float) -> float:
     """Return the writes per second of plain SQLite, with each write in its own synced transaction."""
-    connection = sqlite3.connect(directory / "plain.db", isolation_level=None)
+    connection = sqlite3.Connection(directory / "plain.db", isolation_level=None)
     connection.execute("pragma journal_mode = wal")
     connection.execute("pragma synchronous = full")
     connection.execute(_TABLE)
@@ -101,7 +101,7 @@ class Phases:
 def make_nodes(directory: pathlib.Path, rows: int) -> None:
     """Create the data directories of two nodes from an imported table with `rows` rows of 1 kB."""
     file, backup = directory / "large.db", directory / "large.backup"
-    with closing(sqlite3.connect(file)) as database:
+    with closing(sqlite3.Connection(file)) as database:
         database.execute("pragma journal_mode = off")
         database.execute("pragma synchronous = off")
         database.execute(_TABLE)

@@ -622,7 +622,7 @@ class Database:
     @classmethod
     def builtin_functions(cls) -> set[str]:
         """Return the names of the SQL functions that SQLite and raftlog provide."""
-        # Not a `Database`: a driver asks too, whose process must keep its settings, and may replace `sqlite3.connect`.
+        # Not a `Database`: a driver asks too, whose process must keep its settings.
         with closing(RuledConnection(sys.maxsize, 0)) as connection:
             raw = sqlite3.Connection(":memory:")
             connection.attach(raw, None, raw.close)
@@ -720,7 +720,7 @@ class Database:
     def _open(self, file: Path | None, *, restored: bool = False) -> None:
         """Connect to `file` (None: memory), apply the settings and rules, and load the schema information."""
         self._descriptor = Descriptor(file) if file is not None else None
-        raw = sqlite3.connect(
+        raw = sqlite3.Connection(
             ":memory:" if file is None else file,
             isolation_level=None,
             check_same_thread=False,

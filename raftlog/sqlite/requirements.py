@@ -21,7 +21,7 @@ OLDEST_RELEASE: Final = (3, 37)
 def require_sqlite(*, serializes: bool = False) -> None:
     """Raise `MachineRefused` unless SQLite can run a database, and with `serializes`, capture a database in memory."""
     try:
-        with closing(sqlite3.connect(":memory:")) as connection:
+        with closing(sqlite3.Connection(":memory:")) as connection:
             connection.execute(
                 "create table probe as select json_array() from sqlite_schema, pragma_function_list"
             )

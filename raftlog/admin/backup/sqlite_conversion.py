@@ -152,8 +152,8 @@ def _load_database(machine: SqlMachine, file: Path, folder: Path, now: int) -> N
     """Copy and check an SQLite file, load the copy into the state machine, and run the migrations."""
     copy = folder / "copy.db"
     with (
-        closing(sqlite3.connect(f"{file.absolute().as_uri()}?mode=ro", uri=True)) as source,
-        closing(sqlite3.connect(copy)) as target,
+        closing(sqlite3.Connection(f"{file.absolute().as_uri()}?mode=ro", uri=True)) as source,
+        closing(sqlite3.Connection(copy)) as target,
     ):
         source.backup(target)
         (verdict,) = target.execute("pragma quick_check(1)").fetchone()

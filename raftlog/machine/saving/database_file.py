@@ -140,7 +140,7 @@ class PinnedDatabase:
         self.whole = whole
         self.done = pooled
         """Whether this view no longer needs automatic checkpoints to be suspended."""
-        self.connection = sqlite3.connect(file, isolation_level=None, check_same_thread=False)
+        self.connection = sqlite3.Connection(file, isolation_level=None, check_same_thread=False)
         self.connection.execute("begin")
         self.connection.execute("select count(*) from sqlite_master").fetchone()
 
@@ -181,7 +181,7 @@ def _read_through_copy(pinned: PinnedDatabase) -> Iterator[bytes]:
     """Back up a pinned database to a temporary file, and yield the normalized chunks of that file."""
     copy = new_file(pinned.file.parent)
     try:
-        with contextlib.closing(sqlite3.connect(copy, isolation_level=None)) as target:
+        with contextlib.closing(sqlite3.Connection(copy, isolation_level=None)) as target:
             target.execute("pragma synchronous = off")
             target.execute("pragma journal_mode = off")
             pinned.connection.backup(target, pages=_COPIED_PAGES, progress=_pause_backup)
@@ -212,7 +212,7 @@ class DatabaseView(NamedTuple):
             if isinstance(self.content, PinnedDatabase):
                 connection = self.content.connection
             else:
-                connection = stack.enter_context(contextlib.closing(sqlite3.connect(":memory:")))
+                connection = stack.enter_context(contextlib.closing(sqlite3.Connection(":memory:")))
                 connection.deserialize(self.content)
             rows = connection.execute("select name, rootpage from sqlite_master where rootpage > 0")
             return {"schema": 1, **dict(rows)}
@@ -232,7 +232,7 @@ def _pause_backup(status: int, remaining: int, total: int) -> None:
 
 def _checkpoint_wal(file: Path) -> None:
     """Checkpoint the WAL of a database, retrying until only a few pages remain."""
-    with contextlib.closing(sqlite3.connect(f"file:{quote(str(file))}?mode=rw", uri=True)) as connection:
+    with contextlib.closing(sqlite3.Connection(f"file:{quote(str(file))}?mode=rw", uri=True)) as connection:
         for _ in range(_CHECKPOINT_TRIES):
             _, logged, copied = connection.execute("pragma wal_checkpoint(passive)").fetchone()
             if logged - copied < _PAGES_LEFT:

@@ -26,7 +26,7 @@ class RaftlogOperations(DatabaseOperations):
 
     def _quote_params_for_last_executed_query(self, params: Any) -> tuple[str, ...]:
         """Quote parameters for Django's query log locally, without a request to a node."""
-        connection = sqlite3.connect(":memory:")
+        connection = sqlite3.Connection(":memory:")
         try:
             return tuple(connection.execute("select quote(?)", (param,)).fetchone()[0] for param in params)
         finally:

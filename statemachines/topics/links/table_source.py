@@ -423,7 +423,7 @@ async def missing_rows(
     ]
     if not earlier:
         return
-    with closing(sqlite3.connect("")) as keys:  # spills to a temporary file if there are many keys
+    with closing(sqlite3.Connection("")) as keys:  # spills to a temporary file if there are many keys
         # Pass 1: find the last record of each key that was live before the snapshot.
         keys.execute(
             "create table live (key blob, part integer, at integer, primary key (key, part)) without rowid"

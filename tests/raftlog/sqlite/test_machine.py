@@ -6,7 +6,6 @@ import resource
 import sqlite3
 import subprocess
 import sys
-from functools import partial
 from pathlib import Path
 from threading import Thread
 
@@ -362,7 +361,11 @@ def test_a_query_with_slow_disk_reads_runs_beside_commands(
 
 @pytest.mark.medium
 def test_a_snapshot_waits_for_no_long_query(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sqlite3, "connect", partial(sqlite3.connect, timeout=3600))
+    class Patient(sqlite3.Connection):
+        def __init__(self, *args, **options) -> None:
+            super().__init__(*args, **options, timeout=3600)
+
+    monkeypatch.setattr(sqlite3, "Connection", Patient)
     log, applier = Log(), Applier(Long, folder=tmp_path)
     applier.apply(log.entry(sessionless(encode_call(Long.add, "before"))))
     with pytest.raises(AnswerBeside) as long:

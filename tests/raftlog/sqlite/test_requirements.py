@@ -1,7 +1,7 @@
 """A library that lacks a feature rejects SQL state machines when they are loaded, and no other class."""
 
 import sqlite3
-from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -18,7 +18,7 @@ def test_an_old_library_is_named_with_the_needed_release(missing, monkeypatch):
         def __getattribute__(self, name):
             return super().__getattribute__(name.replace(missing, "unknown"))
 
-    monkeypatch.setattr(sqlite3, "connect", partial(sqlite3.connect, factory=Older))
+    monkeypatch.setattr(sqlite3, "Connection", Older)
     require_sqlite.cache_clear()
     with pytest.raises(
         BadMachine, match=rf"cannot be served: .* 3\.37 .* has SQLite {sqlite3.sqlite_version}"
@@ -33,3 +33,11 @@ def test_an_old_release_with_all_features_warns_once(minor, warnings, monkeypatc
     require_sqlite.cache_clear()
     load_machine("statemachines.sql:Sql")
     assert caplog.text.count("replicas can diverge") == warnings
+
+
+def test_no_source_calls_the_replaceable_connect():
+    """Tracers replace `sqlite3.connect` with a function that returns a proxy, and programs with the driver's."""
+    root = Path(__file__).parents[3]
+    files = [file for package in ("raftlog", "statemachines") for file in (root / package).rglob("*.py")]
+    assert files
+    assert [file for file in files if "sqlite3.connect(" in file.read_text()] == []

@@ -63,7 +63,7 @@ def check_replay(schema: str, commits: Sequence[Observation], observations: Iter
         Violation: a result is stale, or comes from a state that never existed.
     """
     pending = sorted(observations, key=lambda observation: (observation.end, observation.log_index))
-    with closing(sqlite3.connect(":memory:", isolation_level=None)) as db:
+    with closing(sqlite3.Connection(":memory:", isolation_level=None)) as db:
         db.executescript(f"pragma foreign_keys = on; {schema}")
         for position, commit in enumerate(commits):
             first_end = min(later.end for later in commits[position:])

@@ -78,6 +78,37 @@ assert Host().command(lambda: gevent.sleep(0) or time.time()) == 1700000000.1234
 assert other.value > 1.75e9
 """,
 }
+_WRAPPERS = {
+    "opentelemetry": """
+from opentelemetry.instrumentation.sqlite3 import SQLite3Instrumentor
+from opentelemetry.instrumentation.threading import ThreadingInstrumentor
+SQLite3Instrumentor().instrument()
+ThreadingInstrumentor().instrument()
+""",
+    "descriptors": """
+import functools, wrapt
+for owner, name in (uuid, "uuid7"), (random.Random, "gauss"), (threading.Condition, "wait"), (time, "time"):
+    wrapt.wrap_function_wrapper(owner, name, lambda wrapped, instance, args, kwargs: wrapped(*args, **kwargs))
+uuid.uuid1 = (lambda inner: functools.wraps(inner)(lambda: inner()))(uuid.uuid1)
+threading.Thread.start = functools.partialmethod(threading.Thread.start)
+""",
+}
+_CHECK_WRAPPED = """
+import concurrent.futures, sqlite3
+check()
+with concurrent.futures.ThreadPoolExecutor() as pool:
+    assert pool.submit(int, "7").result() == 7
+    assert isinstance(Host().command(lambda: pool.submit(int)), OutsideEffect)
+assert isinstance(Host().command(lambda: sqlite3.connect("/nowhere/new.db")), OutsideEffect)
+def draw():
+    return uuid.uuid1(), uuid.uuid7(), random.Random(1).gauss(), random.gauss()
+assert Host().command(draw) == Host().command(draw)
+
+from raftlog.machine.applying.applier import Applier
+from statemachines.sql import Sql
+applier = Applier(Sql)
+applier.restore(list(applier.write(applier.capture())))
+"""
 _PATCH = "from gevent import monkey; monkey.patch_all()\n"
 
 
@@ -87,6 +118,11 @@ _PATCH = "from gevent import monkey; monkey.patch_all()\n"
         *(pytest.param(_PRELUDE + case, id=name) for name, case in CASES.items()),
         pytest.param(_PATCH + _PRELUDE + CASES["gevent"], id="gevent's patches first"),
         pytest.param(f"{_PRELUDE}install()\n{_PATCH}{CASES['gevent']}", id="gevent's patches later"),
+        *(
+            pytest.param(f"{_PRELUDE}{before}{wrap}{_CHECK_WRAPPED}", id=f"{name} {order}")
+            for name, wrap in _WRAPPERS.items()
+            for order, before in (("first", ""), ("later", "install()"))
+        ),
     ],
 )
 def test_commands_stay_deterministic(program):
