@@ -430,6 +430,11 @@ class Raft:
             state.digests.record(index, digest)
         self.role.on_applied(index)
 
+    def confirm_applied(self, now: Micros) -> None:
+        """Compare the newest digest without waiting for a heartbeat, because results wait for `Fence.agreed`."""
+        self._advance_clock(now)
+        self.role.confirm_applied()
+
     def state_origin(self, origin: Origin, now: Micros) -> None:
         """Report which code produced the state machine's state. The driver must report every change of origin."""
         self._advance_clock(now)

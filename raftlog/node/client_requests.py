@@ -19,7 +19,7 @@ from raftlog.node.applying.queries import ASK_AGAIN, Answer, Answers, LateResult
 from raftlog.node.calls.batches import Done
 from raftlog.node.calls.read_queue import ReadDone
 from raftlog.node.calls.signature_check import without_stamp
-from raftlog.node.calls.watches import Watches, may_watch, size_of_poll
+from raftlog.node.calls.watches import Watches, size_of_poll
 from raftlog.node.context import NodeContext
 from raftlog.node.drain import Drain
 from raftlog.node.group_manager import GroupManager
@@ -237,14 +237,14 @@ class ClientRequests:
             return False
         if replica.watches is None or not replica.watches.refresh():
             may_serve = partial(self._may_serve_watches, replica)
-            if not (may_watch(replica.state) and may_serve()):
+            if not (replica.state.may.query and may_serve()):
                 return False
             on_end = partial(setattr, replica, "watches", None)
             replica.watches = Watches(
                 replica.state,
                 replica.counts,
                 replica.watch_budget,
-                partial(self.query_many, group),
+                partial(self._run_batch, group),
                 may_serve,
                 on_end,
             )
@@ -305,7 +305,16 @@ class ClientRequests:
         Return None if the queries cannot be batched now; the caller must then pass each to `query`.
         """
         replica = self._replicas.get(group)
-        if replica is None or not replica.reads.can_answer_at_once or GROUPS in map(_first, calls):
+        if replica is None or not replica.state.may.vouch:
+            return None
+        return self._run_batch(group, calls, caller)
+
+    def _run_batch(
+        self, group: GroupId, calls: Sequence[tuple[int, bytes]], caller: QueryCaller
+    ) -> Answers | None:
+        """Do what `query_many` does, also on an unconfirmed state, whose results the caller must withhold."""
+        replica = self._replicas.get(group)
+        if replica is None or not replica.reads.can_run_at_once or GROUPS in map(_first, calls):
             return None
         if self._is_sealed(replica):
             return None

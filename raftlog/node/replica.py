@@ -218,7 +218,7 @@ class Replica:
         leader_waits = type(message) is AppendRequest or (type(message) is Heartbeat and message.for_reads)
         if leader_waits and self.raft.leadership is self._leadership and not self.raft.leads:
             return self._respond_immediately()
-        return self.raft.has_ready
+        return self.raft.has_ready or self.state.has_confirmed_results
 
     def on_leader_lost(self, leader: NodeId) -> None:
         """Tell the core that all connections to the leader are lost, and with them the replies to forwards."""

@@ -193,6 +193,11 @@ class DigestComparison:
             quorum.agrees(each.__contains__) for each in sharing
         )
 
+    @property
+    def has_verdicts(self) -> bool:
+        """Whether the followers were told to adopt the leader's state, and the pause after that has yet to end."""
+        return self._repairs
+
     def verdict(self, peer: NodeId) -> StateVerdict | None:
         """Return the verdict to send to a follower, if there is one."""
         return self._followers[peer].verdict if peer in self._followers else None

@@ -58,6 +58,8 @@ class Follower(Role):
         self.verified: Index = state.committed
         self._round = 0
         """The newest heartbeat round received from the leader, or 0."""
+        self._last_heartbeat: Heartbeat | None = None
+        """The last full heartbeat that this node has acknowledged."""
         self._owes_ack = False
         """Whether verified entries are waiting to become durable before they are acknowledged."""
         self._reads: dict[RequestId, Micros] = {}
@@ -269,7 +271,13 @@ class Follower(Role):
             state.fence.differs = None
         self._request_state(message.sender)
         state.send(build_heartbeat_ack(state, message))
+        self._last_heartbeat = message
         self._heal()
+
+    def confirm_applied(self) -> None:
+        """Acknowledge the last heartbeat again, with the digests of the entries that were applied since."""
+        if (heartbeat := self._last_heartbeat) is not None and heartbeat.sender == self.leader:
+            self.state.send(build_heartbeat_ack(self.state, heartbeat))
 
     def _append(self, message: AppendRequest) -> None:
         """Handle AppendEntries (paper 5.3): check the preceding entry, store new entries, and acknowledge them."""

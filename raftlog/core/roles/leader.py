@@ -11,7 +11,7 @@ round, so that many groups share one packet.
 from collections import deque
 from collections.abc import Sequence
 
-from raftlog.core.digests import Difference, StateDigest, may_compare
+from raftlog.core.digests import Checkpoint, Difference, StateDigest, may_compare
 from raftlog.core.entry import NEW_HISTORY, Entry, EntryKind
 from raftlog.core.ids import EntryId, Index, Micros, NodeId, RequestId
 from raftlog.core.leadership.digest_comparison import DigestComparison
@@ -108,6 +108,8 @@ class Leader(Role):
         self._unapplied_bytes = 0
         self._announced: Index = 0
         """The index of a no-op whose commit some follower has yet to learn of, or 0."""
+        self._unconfirmed: Index = 0
+        """The index at which the driver waits for a quorum to share the leader's digest, or 0."""
         self._disk_lag = DiskLag()
         state.fence.outdated, state.fence.differs = False, None  # followers adopt the leader's state
         self.term_start: Index = 0
@@ -256,10 +258,7 @@ class Leader(Role):
         self.states.tally.retain_peers(self.progress)
         self._repair_without_quorum()
         compare = self.comparison.reference(state.digests)
-        agreed = self.comparison.agreed_checkpoints(
-            state.membership.quorum, state.digests, state.constraints.other_surroundings
-        )
-        state.fence.agreed = max((state.fence.agreed, *(checkpoint.index for checkpoint in agreed)))
+        agreed = self._advance_agreed()
         quorum = state.membership.quorum
         state.fence.foreign = quorum.agrees(self._in_contact) and not quorum.agrees(self._may_compare)
         for peer, progress in self.progress.items():
@@ -283,6 +282,33 @@ class Leader(Role):
             state.send(heartbeat)
         self._transfer.proceed()
         self._read_index.release_confirmed()
+
+    def _advance_agreed(self) -> tuple[Checkpoint, ...]:
+        """Update `Fence.agreed` from the followers' reports, and return the checkpoints that a quorum shares."""
+        state = self.state
+        agreed = self.comparison.agreed_checkpoints(
+            state.membership.quorum, state.digests, state.constraints.other_surroundings
+        )
+        state.fence.agreed = max((state.fence.agreed, *(checkpoint.index for checkpoint in agreed)))
+        return agreed
+
+    def confirm_applied(self) -> None:
+        """Send the commit index and the newest digest at once. A follower responds again when it has applied."""
+        self._extra_heartbeat()
+        self._unconfirmed = self.state.applied if self.state.applied > self.state.fence.agreed else 0
+
+    def _continue_confirmation(self) -> None:
+        """Count a follower's digests at once. When all is confirmed, tell the followers, whose queries wait too."""
+        self._advance_agreed()
+        if self._unconfirmed <= self.state.fence.agreed:
+            self._unconfirmed = 0
+            self._extra_heartbeat()
+
+    def _extra_heartbeat(self) -> None:
+        """Send a heartbeat without postponing the next regular one, which the periodic work in `tick` waits for."""
+        due = self._heartbeat_due
+        self._heartbeat()
+        self._heartbeat_due = min(due, self._heartbeat_due)
 
     def _confirm_reads(self) -> None:
         """Start a heartbeat round just for reads: without digests, and only to the fastest quorum."""
@@ -400,6 +426,10 @@ class Leader(Role):
         return (*self.comparison.differences, *self.states.tally.differences)
 
     @property
+    def imposes_state(self) -> bool:
+        return self.comparison.has_verdicts
+
+    @property
     def states_compared(self) -> StatesCompared:
         return self.states.result
 
@@ -422,6 +452,8 @@ class Leader(Role):
                 self._heartbeat_acked(message, progress)
                 if (transition := self._compare(message)) is not None:
                     return transition
+                if self._unconfirmed:
+                    self._continue_confirmation()
             case ReadIndexRequest():
                 self._read_index.add(ReadRequest(message.sender, message.id), lease=message.lease)
                 if progress is not None and progress.next_index <= self.state.committed:

@@ -168,6 +168,14 @@ class Role:
     def on_applied(self, index: Index) -> None:
         """React to the state machine having applied everything up to `index`."""
 
+    def confirm_applied(self) -> None:
+        """Send what helps a quorum to agree on the newest running digest."""
+
+    @property
+    def imposes_state(self) -> bool:
+        """Whether this node leads, and the followers must copy its state because no quorum agrees on any."""
+        return False
+
     @property
     def log_time(self) -> Micros | None:
         """The log time that a new entry would get now; None unless this node is the leader."""

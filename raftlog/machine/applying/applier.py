@@ -34,7 +34,7 @@ from raftlog.machine.applying.faults import (
     OtherHashSeed,
     Running,
     SlowCommand,
-    may_be_local,
+    needs_state_digest,
 )
 from raftlog.machine.applying.group_state import (
     RestoredState,
@@ -105,12 +105,14 @@ class Applier:
     """The hash seed of this process, or 0 if it is unknown. With None, entries are applied under any seed."""
     _entry: Entry | None
     """The entry that is partly applied, if any."""
-    may_have_diverged: bool
-    """Whether the last entry hit a failure that may be local to this replica, such as a stack overflow.
+    has_fault: bool
+    """Whether the last entry raised an undeclared exception.
 
-    If so, `digest` covers the whole state, and the entry's results may only be sent once a quorum has the same
-    digest.
+    No type of exception proves that other replicas raise it too, so the entry's results may only be sent once a
+    quorum has the same digest.
     """
+    may_have_diverged: bool
+    """Whether that exception may strike each replica at another point. If so, `digest` covers the whole state."""
 
     def __init__(
         self,
@@ -398,7 +400,7 @@ class Applier:
             commands = self._decode(decode_commands, entry.payload)
         self._entry = entry
         # Reset what the runner collects per entry.
-        runner.may_have_diverged = False
+        runner.has_fault = runner.may_have_diverged = False
         runner.commands = commands
         runner.skips = (
             [skip.ordinal for skip in self.skipped if skip.entry == entry.id] if self.skipped else ()
@@ -491,7 +493,7 @@ class Applier:
             self.digest = xxhash.xxh3_64_intdigest(_encode_results(runner.timer_changes), self.digest)
         # Replicas may have failed at different points and still agree on the result FAULT. Only a hash of the whole
         # state can reveal that.
-        self.may_have_diverged = runner.may_have_diverged
+        self.has_fault, self.may_have_diverged = runner.has_fault, runner.may_have_diverged
         if self.may_have_diverged:
             self.digest = digest_of_state(runner.machine, self.digest)
         self._digest_writes(previous)
@@ -541,7 +543,8 @@ class Applier:
         previous = self.digest
         if error is not None:
             self.digest = xxhash.xxh3_64_intdigest(b"migrate", self._digest_of_results)
-            self.may_have_diverged |= may_be_local(error)
+            self.has_fault = True
+            self.may_have_diverged |= needs_state_digest(error)
         self._digest_writes(previous, of_all=error is None)
 
     def _decode(self, decode: Callable[[T], R], encoded: T) -> R:
@@ -644,7 +647,7 @@ class Applier:
         self._clock.set(rebuilt.log_time)
         self._runner.seal = rebuilt.seal
         self._entry = None
-        self.may_have_diverged = False
+        self.has_fault = self.may_have_diverged = False
         self._runner.replace_state(rebuilt.tables, rebuilt.machine, rebuilt.versions.level)
 
 

@@ -28,7 +28,7 @@ from raftlog.machine.applying.faults import (
     SlowCommand,
     error_in,
     lacks_space,
-    may_be_local,
+    needs_state_digest,
     stops_applying,
 )
 from raftlog.machine.applying.mistyped_fields import MistypedFields
@@ -154,8 +154,10 @@ class CommandRunner:
         """The ordinals of the current entry's commands whose FAULT has changed nothing, retries included."""
         self.timer_changes: list[TimerChange] = []
         """The current entry's timer changes that have been applied to the timer table."""
+        self.has_fault = False
+        """Whether a command, timer or hook of the current entry has raised an undeclared exception."""
         self.may_have_diverged = False
-        """Whether the current entry hit a failure that may be local to this replica."""
+        """Whether such an exception `needs_state_digest`."""
         self.stopped: ApplyStopped | None = None
         """The error that stopped applying, or None if the state is usable."""
         self.seal: Seal | None = None
@@ -167,7 +169,7 @@ class CommandRunner:
         self.tables, self.sessions = tables, tables.sessions
         self.commands = ()
         self.results = []
-        self.may_have_diverged = False
+        self.has_fault = self.may_have_diverged = False
         self.stopped = self.seal_change = None
         self.replace_machine(machine, level)
 
@@ -412,7 +414,7 @@ class CommandRunner:
         except BaseException as error:
             if stops_applying(error, self.context.level):
                 raise
-            self.may_have_diverged |= may_be_local(error)
+            self._note_fault(error)
             self._discard_effects(ordinal)
             self._report_timer(timer, error)
             return FAULT
@@ -462,7 +464,7 @@ class CommandRunner:
         except BaseException as error:
             if stops_applying(error, self.context.level):
                 raise  # this node cannot go on, as in a command
-            self.may_have_diverged |= may_be_local(error)
+            self._note_fault(error)
             method = f"{self.machine.name}.session_ended"
             self.on_fault(FaultReport(context.index, context.ordinal, method, error, has_caller=False))
 
@@ -506,7 +508,7 @@ class CommandRunner:
             if stops_applying(error, context.level):
                 self.stopped = ApplyStopped(context.index, 0, method, error)
                 raise self.stopped from error
-            self.may_have_diverged |= may_be_local(error)
+            self._note_fault(error)
             self.on_fault(FaultReport(context.index, None, method, error, has_caller=False))
         self._apply_timer_changes()
 
@@ -514,7 +516,7 @@ class CommandRunner:
         """Report a command's undeclared exception and return FAULT. Raises `ApplyStopped` if it is fatal."""
         if stops_applying(error, self.context.level):
             raise self.stop(command, ordinal, error) from error
-        self.may_have_diverged |= may_be_local(error)
+        self._note_fault(error)
         if command.machine == MACHINE:
             self._discard_effects(ordinal)
         rolled_back = command.machine == MACHINE and is_rolled_back(
@@ -529,6 +531,10 @@ class CommandRunner:
             return FAULT
         self.rolled_back += (ordinal,)
         return ROLLED_BACK if self.context.level >= REMEMBERS_ROLLBACKS else FAULT
+
+    def _note_fault(self, error: BaseException) -> None:
+        self.has_fault = True
+        self.may_have_diverged |= needs_state_digest(error)
 
     def stop(self, command: Command, ordinal: int, error: BaseException) -> ApplyStopped:
         """Mark the state as unusable because of `error`, and return the exception to raise."""

@@ -117,11 +117,11 @@ def _comes_from_signal(error: BaseException) -> bool:
     return not is_raised
 
 
-def may_be_local(error: BaseException) -> bool:
-    """Return whether an exception may strike replicas differently, so that their states must be compared.
+def needs_state_digest(error: BaseException) -> bool:
+    """Return whether the running digest must cover the whole state after this exception.
 
-    Stack depth and files depend on the host. An `OSError` without an errno was raised explicitly, so every replica
-    raises it.
+    Stack depth and files depend on the host, so all replicas may fail, but each at another point. Logs store the
+    digests, so this rule must never change. It does not decide which results wait for a quorum: all faults do.
     """
     return isinstance(error, RecursionError) or (isinstance(error, OSError) and error.errno is not None)
 

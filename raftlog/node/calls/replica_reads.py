@@ -120,10 +120,9 @@ class ReplicaReads:
         )
 
     @property
-    def can_answer_at_once(self) -> bool:
-        """Whether queries may run now, and their results need not wait for a quorum."""
-        may = self._state.may
-        return may.query and may.vouch and not self._apply_queue.running
+    def can_run_at_once(self) -> bool:
+        """Whether queries may run now."""
+        return self._state.may.query and not self._apply_queue.running
 
     def refusal(self) -> Result:
         """Return the error reply to a query that cannot run."""

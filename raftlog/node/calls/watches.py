@@ -101,7 +101,7 @@ class Watches(QueryCaller):
     - Each poll is answered once: within `POLL_SECONDS`, or when the run ends that was under way by then.
     - A result is of a state that is not older than the state at the poll's arrival, and the same holds for its time.
     - A watch whose polls may have missed a change is queued or running, or waits in `_timed` for time to pass.
-    - Results come only from a state whose queries need no confirmation.
+    - A result of an unconfirmed state leaves only after a quorum's confirmation, which may extend a poll.
     - The node's `WatchMemory` is charged for all that this object holds, until the object ends.
     """
 
@@ -150,7 +150,7 @@ class Watches(QueryCaller):
         """Answer or hold a poll whose read index is applied. Call `refresh` first."""
         now = self._clock.monotonic()
         if (fault := self._budget.fault_of(body, now)) is not None and digest_of(fault) != seen:
-            done(fault)
+            self._state.when_confirmed(partial(done, fault), partial(done, _ASK_AGAIN))
             self.wake()
             return
         if (watch := self._watches.pop(body, None)) is None:
@@ -175,7 +175,7 @@ class Watches(QueryCaller):
         if self._has_ended:
             return False
         is_same = state.applier.machine is self._machine and state.raft.leadership is self._leadership
-        if not (is_same and may_watch(state) and self._may_serve()):
+        if not (is_same and state.may.query and self._may_serve()):
             self.end()
             return False
         if (position := self._queue.position) != self._position:
@@ -457,7 +457,10 @@ class Watches(QueryCaller):
         del poll.watch.polls[poll]
         self._counts.watches -= 1
         self._charge(-len(poll.watch.body))
-        done(result)
+        if result is _ASK_AGAIN:
+            done(result)
+        else:
+            self._state.when_confirmed(partial(done, result), partial(done, _ASK_AGAIN))
         return _DELIVERY_COST + len(result.body) // _BYTES_PER_MICROSECOND
 
 
@@ -473,9 +476,3 @@ def _needs_own_run(poll: _Poll) -> bool:
 def size_of_poll(body: bytes) -> int:
     """Return the max memory that `Watches.add_poll` charges for a query."""
     return _WATCH_BYTES + 2 * len(body)
-
-
-def may_watch(state: ReplicaState) -> bool:
-    """Return whether a state's results may be kept and passed on, without a quorum's confirmation."""
-    may = state.may
-    return may.query and may.vouch

@@ -71,8 +71,8 @@ class Applied(msgspec.Struct, frozen=True):
     """The results for the callers of the entry's commands, which may explain a fault. Replicas never compare these."""
     digest: int
     """The running digest after the entry."""
-    may_have_diverged: bool
-    """Whether the entry hit a failure that other replicas may not have hit (see `Applier.may_have_diverged`)."""
+    has_fault: bool
+    """Whether the entry raised an undeclared exception, which other replicas may not have raised."""
     emitted: Sequence[Emitted]
     emitted_size: int
     level: int
@@ -591,7 +591,7 @@ class ApplyQueue:
                         results,
                         self.reports.results_for_callers(entry.index, results, applier.rolled_back),
                         applier.digest,
-                        applier.may_have_diverged,
+                        applier.has_fault,
                         applier.emitted,
                         applier.emitted_size,
                         applier.versions.level,
@@ -739,8 +739,8 @@ class CommandReports:
                 )
             self._on_event(f"{description}, and nobody waits for the result", {**fields, **ERROR})
             return
-        responder = "this node returns" if fault.ordinal is None else "every replica returns"
-        self._on_event(f"{description}; {responder} machine_fault", {**fields, **ERROR})
+        condition = "" if fault.ordinal is None else " if a majority has the same outcome"
+        self._on_event(f"{description}; the caller gets machine_fault{condition}", {**fields, **ERROR})
         if fault.ordinal is None:
             return
         if isinstance(error := fault.cause, EmittedTooMuch):

@@ -1,9 +1,10 @@
 """`Quarantine`: withholds the results, events and snapshots of a state that may differ from the quorum's.
 
-Each replica has one `Quarantine`. It becomes active after an entry that failed on this node, and possibly on no
-other.
+Each replica has one `Quarantine`. It becomes active after an entry that raised an undeclared exception on this node,
+and possibly on no other. If the others have raised it too, that lasts about one round trip (`Raft.confirm_applied`).
 """
 
+import asyncio
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -12,7 +13,6 @@ from raftlog.core.ids import Index, Micros
 from raftlog.core.raft import Raft
 from raftlog.node.state.apply_queue import ApplyQueue
 from raftlog.util.clock import Clock
-from raftlog.util.event_loop import future_of_callback
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,14 +29,15 @@ class _HeldAnswer:
 class Quarantine:
     """Withholds everything that depends on an *unconfirmed* entry, until a quorum confirms the state.
 
-    An entry is unconfirmed if it hit a failure here that other replicas may not have hit. Everything after such an
+    An entry is unconfirmed if it raised an undeclared exception here, of whatever type. Everything after such an
     entry may be wrong: the results of later commands and retries, queries, events and snapshots. All of these wait
     until a quorum is known to have the same state, at that entry or later. If the state is replaced instead, they
     are never released.
 
     The quarantine also ends if the states cannot be compared because the quorum runs different code. If another
     replica differs but no quorum agrees, the state is rebuilt from the log, once per unconfirmed entry, since the
-    failure may have been transient.
+    failure may have been transient. But if all voters differ, the leader's state wins: its snapshots go on, and its
+    results wait until the followers have copied that state.
 
     Invariants: unconfirmed entries are ordered by index; nothing is withheld without an unconfirmed entry.
     """
@@ -51,6 +52,8 @@ class Quarantine:
         self._unconfirmed: deque[Index] = deque()
         """The indexes of the unconfirmed entries, oldest first."""
         self._held: deque[_HeldAnswer] = deque()
+        self._snapshots: list[Callable[[bool], object]] = []
+        """The callbacks of the snapshots in `wait_for_quorum`."""
         self._state: object = None
         """The session table of the quarantined state. A new state has a new table, so this identifies the state."""
         self._since: Micros = 0
@@ -91,8 +94,19 @@ class Quarantine:
             release()
 
     async def wait_for_quorum(self) -> bool:
-        """Wait until a quorum confirms the current state. Return False on a timeout or if the state is replaced."""
-        return await future_of_callback(lambda done: self.hold(lambda: done(True), lambda: done(False)))
+        """Wait until a snapshot of the current state may be kept. Return False on a timeout or a new state."""
+        outcome = asyncio.get_running_loop().create_future()
+
+        def decide(is_confirmed: bool) -> None:
+            if not outcome.done():
+                outcome.set_result(is_confirmed)
+
+        self.hold(lambda: decide(True), lambda: decide(False))
+        self._snapshots.append(decide)
+        try:
+            return bool(await outcome)
+        finally:
+            self._snapshots.remove(decide)
 
     @property
     def deadline(self) -> Micros | None:
@@ -117,6 +131,10 @@ class Quarantine:
             self._held.popleft().release()
         while self._held and self._held[0].until <= now:
             self._held.popleft().reject()
+        if self._raft.role.imposes_state:
+            self._since = now
+            for decide in self._snapshots:
+                decide(True)
         # Another replica differs and no quorum has decided. Replay the log, in case the failure was transient.
         if self._unconfirmed and self._raft.role.differs and now >= self._since + self._timeout:
             newest = self._unconfirmed[-1]

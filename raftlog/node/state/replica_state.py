@@ -97,6 +97,7 @@ class ReplicaState:
         if self.replay.verify_to > recovered.hard_state.commit:
             hard_state = msgspec.structs.replace(recovered.hard_state, commit=self.replay.verify_to)
             recovered = msgspec.structs.replace(recovered, hard_state=hard_state)
+        self._confirmed_at_start = self.replay.verify_to
         versions = Versions(context.level, newest.version)
         self.raft = raft = create_core(recovered=recovered, versions=versions, calls=newest.encoded_catalog)
         self._fence = raft.state.fence
@@ -224,6 +225,12 @@ class ReplicaState:
         """When the oldest withheld result times out, if there is one."""
         return self._quarantine.deadline
 
+    @property
+    def has_confirmed_results(self) -> bool:
+        """Whether a quorum has just confirmed an entry, so that a run would release its results."""
+        first = self._quarantine.first_unconfirmed
+        return first is not None and first <= self._fence.agreed
+
     def conditions(self) -> Iterator[Condition]:
         for reporter in (self.apply_queue, self.replay, self._recorder, self.snapshot_schedule):
             yield from reporter.conditions()
@@ -292,10 +299,12 @@ class ReplicaState:
             if self._recorder.is_enabled:
                 self._recorder.before_applying(now)
             if entries := queue.step(deadline, commands_of):
-                self._record(entries, now)
+                needs_quorum = self._record(entries, now)
                 if self.applier.is_at_checkpoint and self.can_capture and self.may.compact:
                     self.snapshot_schedule.capture_checkpoint(now)
                 on_applied(entries, now)
+                if needs_quorum:
+                    self.raft.confirm_applied(now)
                 has_applied = True
             if queue.queries.waiting and not queue.running:
                 queue.queries.run_waiting()
@@ -321,17 +330,26 @@ class ReplicaState:
         """Return whether a snapshot has to free space before the next entry."""
         return self.snapshot_schedule.is_urgent(now) and self.can_capture and self.may.compact
 
-    def _record(self, entries: Sequence[Applied], now: Micros) -> None:
-        """Record what a time slice has produced. This comes before any result is sent, also after a quarantine."""
+    def _record(self, entries: Sequence[Applied], now: Micros) -> bool:
+        """Record what a time slice has produced, and return whether it has added unconfirmed entries.
+
+        This comes before any result is sent, also after a quarantine.
+        """
         self.marks.note_commands(entries, now)
-        last = entries[-1]
         # Nobody sees the results of an unverified follower, and a restart must not take them for acknowledged.
         is_seen = self.marks.is_verified or entries[0].entry.term <= self.apply_queue.led_term
         record = self.replay.record if is_seen else lambda entries: None
-        if last.may_have_diverged:  # such an entry ends its slice
-            if not self._quarantine and len(entries) > 1:
-                record(entries[:-1])
-            self._quarantine.add_unconfirmed(last.entry.index, now)
+        # A fault that was recorded before a restart had been confirmed, and `ReplayCheck` has compared it again.
+        faults = [
+            place
+            for place, applied in enumerate(entries)
+            if applied.has_fault and applied.entry.index > self._confirmed_at_start
+        ]
+        if faults:
+            if not self._quarantine and faults[0]:
+                record(entries[: faults[0]])
+            for place in faults:
+                self._quarantine.add_unconfirmed(entries[place].entry.index, now)
             self.raft.constrain(other_surroundings=frozenset())  # any quorum may overrule a withheld result
         if self._quarantine:
             self._quarantine.hold(partial(record, entries), lambda: None)
@@ -339,6 +357,7 @@ class ReplicaState:
             record(entries)
         if self._recorder.is_enabled:
             self._recorder.on_applied(entries, now)
+        return bool(faults)
 
     def report_applied(self, entry: Entry, digest: int, now: Micros) -> None:
         """Tell the core of an entry that the node's class or a standby's helper has applied."""

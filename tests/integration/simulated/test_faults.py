@@ -41,6 +41,8 @@ async def test_an_error_is_returned_if_a_quorum_got_it(world):
     machines = {host.name: machine_of(host) for host in world.hosts}
     OUT_OF_FILES.update(map(id, machines.values()))
     assert [each.kind for each in await submit(node_of(leader), [READ]).wait()] == [Kind.FAULT]
+    # The result waits only for a quorum, and the last follower must fail too.
+    await until(lambda: len({node_of(host).applied(0) for host in world.hosts}) == 1)
     OUT_OF_FILES.clear()
     OUT_OF_FILES.add(id(machines[leader.name]))
     assert [each.kind for each in await submit(node_of(leader), [READ]).wait()] == [Kind.UNKNOWN]

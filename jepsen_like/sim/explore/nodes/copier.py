@@ -213,6 +213,7 @@ PLANS: Final[dict[type, CopyPlan]] = {
         CopyPlan(
             Follower,
             "leader _election_deadline _round verified _owes_ack _deferred _healing _healing_until _healed_at_index",
+            _last_heartbeat=_STATELESS,  # the model never asks for a confirmation
             state=_BACK_REFERENCE,
             _reads=_ORDERED,
         ),
@@ -228,7 +229,7 @@ PLANS: Final[dict[type, CopyPlan]] = {
         CopyPlan(
             Leader,
             "leader _wanted_after _heartbeat_due _idle _coalesced_heartbeats_left _round _unapplied_bytes term_start "
-            "_announced",
+            "_announced _unconfirmed",
             state=_BACK_REFERENCE,
             _discipline=(copy, lambda _: None),  # log time stands still
             _reconfiguration=_PART,

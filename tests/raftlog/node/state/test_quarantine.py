@@ -1,4 +1,4 @@
-"""A command failed with an error of the operating system, which other replicas may not have met. Until a quorum has the
+"""A command raised an undeclared exception, which other replicas may not have raised. Until a quorum has the
 same state, the node shows nothing of it."""
 
 import asyncio
@@ -12,6 +12,7 @@ from raftlog import Context, Event, Machine, command, query
 from raftlog.core.digests import Origin
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP
+from raftlog.core.roles.follower import Follower
 from raftlog.core.state.fence import Fence
 from raftlog.machine.calls import encode_call
 from raftlog.machine.event import Position
@@ -19,12 +20,15 @@ from raftlog.machine.result import Kind, Result
 from raftlog.node import Node
 from raftlog.node.state.quarantine import Quarantine
 from raftlog.storage.events import EventPortion
+from raftlog.testing.network import NetworkConditions
 from raftlog.transport.client.consistency import Level
-from tests.raftlog.node.state.support import FailingOnce
+from tests.raftlog.node.state.support import FailingOnce, stop
 from tests.support.cluster import (
     Host,
     SimulatedCluster,
+    client_of,
     current_leader,
+    follower_of,
     leader_of,
     machine_of,
     node_of,
@@ -57,6 +61,10 @@ class Counters(Machine, emits=[Counted]):
     def stumble(self) -> None:
         raise FileNotFoundError(2, "no node has it")
 
+    @command
+    def fail(self) -> None:
+        raise ZeroDivisionError
+
     @query
     def read(self, name: str) -> int:
         return self.counts[name]
@@ -65,6 +73,18 @@ class Counters(Machine, emits=[Counted]):
 def make_counters_fail(host: Host) -> None:
     machine = machine_of(host)
     machine.counts = FailingOnce(machine.counts)
+
+
+class Mistyped(dict[str, int]):
+    """Counters of a node on which a library's patch breaks one name."""
+
+    def __setitem__(self, name: str, count: int) -> None:
+        if name == "unlucky":
+            raise TypeError("this node alone")
+        super().__setitem__(name, count)
+
+
+FAIL = Command(0, 0, 0, 1, 1, encode_call(Counters.fail))
 
 
 def add(name: str = "unlucky", sequence: int = 0) -> list[Command]:
@@ -204,10 +224,149 @@ async def test_no_doubt_where_states_are_not_compared(world: SimulatedCluster) -
         assert value(await read_counter(leader, Level.LINEARIZABLE, "x")) == 1
 
 
+ROUND_TRIP = 0.004
+STEADY = NetworkConditions(delay=(2_000, 2_000))
+
+
+async def apply_and_time(node: Node, commands: list[Command]) -> tuple[Kind, float]:
+    """Return the kind of a command's result, and the virtual time from the leader's applying to that result."""
+    loop, before, answer = asyncio.get_running_loop(), node.applied(META_GROUP), submit(node, commands)
+    await wait_until_applied_beyond(before, node)
+    applied_at = loop.time()
+    [result] = answer.results or await answer.wait()
+    return result.kind, loop.time() - applied_at
+
+
+@doubt_test()
+async def test_a_fault_of_the_leader_alone_is_not_definite(world: SimulatedCluster) -> None:
+    await asyncio.sleep(3)
+    wrong = leader_of(world)
+    machine_of(wrong).counts = Mistyped(machine_of(wrong).counts)
+    [result] = await submit(node_of(wrong), add()).wait()
+    assert result.kind is Kind.UNKNOWN
+    await until(lambda: all(node_of(host).serving for host in world.hosts))
+    assert [value(await read_counter(host, Level.LINEARIZABLE)) for host in world.hosts] == [1, 1, 1]
+
+
+@pytest.mark.parametrize("breaks", [leader_of, follower_of])
+@doubt_test()
+async def test_a_client_gets_the_result_of_the_majority(
+    world: SimulatedCluster, breaks: Callable[[SimulatedCluster], Host]
+) -> None:
+    await asyncio.sleep(3)
+    machine = machine_of(breaks(world))
+    machine.counts = Mistyped(machine.counts)
+    async with client_of(world, "c", world.hosts) as client:
+        assert await client.call(Counters.add, "unlucky") == 1
+
+
+@pytest.mark.parametrize("nodes, round_trips", [(1, 0), (3, 1), (5, 1)])
+def test_a_fault_takes_one_more_round_trip(nodes: int, round_trips: int) -> None:
+    async def scenario(world: SimulatedCluster) -> None:
+        await asyncio.sleep(3)
+        node = node_of(leader_of(world))
+        for _ in range(20):
+            assert await apply_and_time(node, add("x")) == (Kind.OK, 0)
+            kind, waited = await apply_and_time(node, [FAIL])
+            assert kind is Kind.FAULT
+            assert waited < (round_trips + 0.25) * ROUND_TRIP
+
+    run_scenario(scenario, nodes=nodes, weather=STEADY)
+
+
+def test_a_fault_is_confirmed_by_followers_that_respond_only_to_heartbeats(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Followers of release 0.6.0 behave like this."""
+    monkeypatch.setattr(Follower, "confirm_applied", lambda self: None)
+
+    async def scenario(world: SimulatedCluster) -> None:
+        await asyncio.sleep(3)
+        async with asyncio.timeout(0.15):
+            [result] = await submit(node_of(leader_of(world)), [FAIL]).wait()
+        assert result.kind is Kind.FAULT
+
+    run_scenario(scenario)
+
+
+def test_constant_faults_leave_commands_queries_and_watches_working() -> None:
+    async def scenario(world: SimulatedCluster) -> None:
+        await asyncio.sleep(3)
+        leader, faults = leader_of(world), []
+
+        async def fail_for_ever() -> None:
+            while True:
+                faults.append(submit(node_of(leader), [FAIL]))
+                await asyncio.sleep(0.001)
+
+        async with client_of(world, "c", [leader]) as client:
+            watch = client.watch(Counters.read, "x")
+            assert await watch.get() == 1
+            watches = node_of(leader).replica(META_GROUP).watches
+            failing = asyncio.create_task(fail_for_ever())
+            for count in range(2, 12):
+                async with asyncio.timeout(0.09):  # less than a heartbeat interval
+                    assert await client.call(Counters.add, "x") == count
+                    assert await watch.get() == count
+                for host in world.hosts:
+                    async with asyncio.timeout(0.09):
+                        assert value(await read_counter(host, Level.LINEARIZABLE, "x")) == count
+            failing.cancel()
+            assert watches is not None
+            assert node_of(leader).replica(META_GROUP).watches is watches, "a fault has ended the watches"
+        async with asyncio.timeout(0.09):
+            assert {result.kind for fault in faults for result in await fault.wait()} == {Kind.FAULT}
+
+    run_scenario(scenario, weather=STEADY)
+
+
+@doubt_test()
+async def test_a_watch_shows_no_unconfirmed_state(world: SimulatedCluster) -> None:
+    await asyncio.sleep(3)
+    wrong = leader_of(world)
+    async with client_of(world, "c", world.hosts) as client:
+        watch = client.watch(Counters.read, "x")
+        assert await watch.get() == 1
+        machine_of(wrong).counts = Mistyped(x=100)
+        submit(node_of(wrong), [*add(), *add("x")])
+        assert await watch.get() == 2
+
+
+@pytest.mark.parametrize("faults", [1, 500])
+@doubt_test()
+async def test_the_leaders_state_wins_despite_faults_if_all_differ(
+    world: SimulatedCluster, faults: int
+) -> None:
+    await asyncio.sleep(3)
+    leader = leader_of(world)
+    for count, host in enumerate(world.hosts):
+        machine_of(host).counts = {"x": 100 if host is leader else count}
+    first = submit(node_of(leader), [*add("x"), FAIL])
+    for _ in range(faults - 1):
+        await asyncio.sleep(0.02)
+        submit(node_of(leader), [FAIL])
+    assert [result.kind for result in await first.wait()] == [Kind.OK, Kind.FAULT]
+    await until(lambda: all(node_of(host).serving for host in world.hosts))
+    assert [value(await read_counter(host, Level.LINEARIZABLE, "x")) for host in world.hosts] == [101] * 3
+
+
+@doubt_test()
+async def test_a_replayed_fault_needs_no_second_confirmation(world: SimulatedCluster) -> None:
+    await asyncio.sleep(3)
+    host = leader_of(world)
+    await submit(node_of(host), [FAIL]).wait()
+    await add_until_done(world, "x")
+    await asyncio.gather(*(stop(each, "kill") for each in world.hosts))
+    await host.start()
+    await asyncio.sleep(1)
+    assert value(await read_counter(host, Level.LOCAL, "x")) == 2
+
+
 class DoubtsDependencies:
     """The dependencies of `Quarantine`: up to entry 10 a quorum has agreed on the state before this one."""
 
     applied, awaits_state, differs, rebuilt, events = 10, False, (), 0, None
+    imposes_state = False
 
     def __init__(self) -> None:
         self.applier = SimpleNamespace(sessions=object())
@@ -233,6 +392,7 @@ class DoubtsDependencies:
         ({"awaits_state": True}, 1, ["refused"], False, 0),
         ({"reason": "it differs"}, 1, ["refused"], False, 0),
         ({"sessions": "of another state"}, 1, ["refused"], False, 0),
+        ({"differs": ("n2", "n3"), "imposes_state": True}, 1_000, ["refused"], True, 0),
         ({"differs": ("n2",)}, 999, [], True, 0),
         ({"differs": ("n2",)}, 1_000, ["refused"], False, 1),
     ],
