@@ -237,7 +237,7 @@ class Node:
         self.has_access_list = has_access_list
         self.started_at = clock.wall()
         self.skipped_checks = skipped_checks or SkippedChecks(on_event)
-        self.watch_memory = WatchMemory()
+        self.watch_memory = WatchMemory(clock.monotonic)
         self.digest_budget = DigestBudget(clock.monotonic())
         self.restored_states: dict[tuple[SnapshotId, object], RestoredState] = {}
         self.ended_logs = EndedLogs()

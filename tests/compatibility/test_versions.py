@@ -22,6 +22,7 @@ from raftlog.core.ids import META_GROUP, Boot, ClusterId, EntryId, NodeId
 from raftlog.core.versions import MARKS_BACKUPS
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.saving import stream_format as stream
+from raftlog.node.watch_memory import WatchMemory
 from raftlog.server.services import Service
 from raftlog.storage import DirectoryIdentity, StorageRefused, Wal, load_or_create, result_log
 from raftlog.storage.directory import group_list, new_addresses, restored, skipped_commands
@@ -223,6 +224,8 @@ def test_a_client_of_another_version() -> None:
 
 class _Nobody:
     """Requests that must not be asked for anything."""
+
+    watch_memory = WatchMemory(lambda: 0)
 
     def __getattr__(self, name: str) -> object:
         raise AssertionError(f"asked for {name}")

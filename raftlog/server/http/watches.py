@@ -1,9 +1,14 @@
 """The route `GET /v1/watch/QUERY`, which streams the changing result of a query as server-sent events."""
 
 import asyncio
-from collections.abc import Sequence
-from contextlib import suppress
+import socket
+import sys
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, closing, nullcontext, suppress
+from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, NoReturn
+from weakref import WeakValueDictionary
 
 import msgspec
 from aiohttp import web
@@ -14,6 +19,7 @@ from raftlog.machine.json_calls import read_words, result_form
 from raftlog.machine.json_form import BadJson
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Refusal, Result, refusal
+from raftlog.node.watch_memory import Outbox, WatchMemory
 from raftlog.server.access import AccessRole
 from raftlog.server.http.call_runner import (
     CallOptions,
@@ -36,6 +42,7 @@ from raftlog.server.http.routing import (
 from raftlog.server.services.failures import CALL_FAILURES, FailureKind, user_code
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.watching import (
+    NO_ROOM,
     NOTHING,
     POLL_SECONDS,
     REPEAT_SECONDS,
@@ -49,6 +56,25 @@ _HEADERS = {"Content-Type": "text/event-stream", "Cache-Control": "no-store", "X
 _RETRY_SECONDS = 0.05
 _DEADLINE_SECONDS = 10.0
 """How long a stream waits for its node to reach a quorum again."""
+_NO_ROOM_SECONDS = 10.0
+"""How long a stream tries again while its node has no room for its result."""
+_PIECE_BYTES = 32 << 10
+_TLS_BUFFER_BYTES = 2 * _PIECE_BYTES + (64 << 10)
+"""With TLS, a piece may wait in each of two layers, beyond the lower layer's own buffer."""
+_IDLE_BUFFER_BYTES = 1024
+"""What a transport may still hold of an event that counts as sent."""
+_TCP_NOTSENT_LOWAT = 25
+"""Linux's limit of a socket's unsent bytes. Some builds of Python lack the constant."""
+
+
+@dataclass
+class _Event:
+    """A result, with the text that all streams with this result share."""
+
+    method: Method[..., ..., Any]
+    result: Result
+    text: bytes = b""
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
 class WatchStreams:
@@ -56,12 +82,16 @@ class WatchStreams:
 
     A result is an unnamed event with the body of `POST /v1/QUERY`, which is `{"result": ...}` or a declared error. The
     event `failed` has any other error, and ends the stream.
+
+    Invariant: a stream holds at most one result, and the node's `WatchMemory` is charged for that result.
     """
 
     def __init__(self, machines: HttpMachines) -> None:
         self._machines = machines
         self._lifetimes: set[asyncio.Timeout] = set()
         self._is_closed = False
+        self._events: WeakValueDictionary[tuple[int, Kind, bytes], _Event] = WeakValueDictionary()
+        self._decoding = asyncio.Lock()
 
     def routes(self) -> Sequence[Route]:
         route = Route("GET", WATCH + "{name}", AccessRole.READ, self._serve, takes_limited_roles=True)
@@ -88,6 +118,7 @@ class WatchStreams:
         except HttpRefused as refused:
             if not response.prepared:
                 raise
+            refused.__traceback__ = None  # its frames hold the last result
             with suppress(ConnectionResetError):
                 await response.write(b"event: failed\ndata: %b\n\n" % msgspec.json.encode(refused.body))
         except ConnectionResetError:
@@ -96,6 +127,8 @@ class WatchStreams:
 
     async def _stream(self, request: web.Request, response: web.StreamResponse) -> NoReturn:
         seen, known, arguments = NOTHING, None, tuple[Any, ...]()
+        clock, dropped_since = asyncio.get_running_loop().time, None
+        _limit_buffers(request)
         while True:
             # A deployment or a split may have changed the state machine.
             machine, method = find_method(request, self._machines)
@@ -104,16 +137,82 @@ class WatchStreams:
                     raise HttpRefused(400, f"{method.call.where} is a command: only a query can be watched")
                 known, arguments = method, _read_arguments(request, method)
             result = await _next_result(request, machine, method, arguments, seen)
-            chunk = b":\n\n"  # shows that the node is in contact, and finds a reader who has left
-            if result != UNCHANGED and digest_of(result) != seen:
-                chunk, seen = (
-                    b"data: %b\n\n" % await _render(request, machine, method, result),
-                    digest_of(result),
-                )
-            elif result != UNCHANGED:
+            is_unchanged, digest = result == UNCHANGED, digest_of(result)
+            event = None if is_unchanged or digest == seen else self._event_of(method, result)
+            del result  # a stream must hold no result beyond what its outbox is charged for
+            if event is not None:
+                is_sent = await self._send(request, response, machine, event)
+                del event
+                if is_sent:
+                    seen, dropped_since = digest, None
+                    continue
+                dropped_since = dropped_since or clock()
+                if clock() - dropped_since >= _NO_ROOM_SECONDS:
+                    raise HttpRefused(503, msgspec.msgpack.decode(NO_ROOM.body, type=Refusal).reason)
+            else:
+                dropped_since = None
+            if not is_unchanged:
                 await asyncio.sleep(REPEAT_SECONDS)
+            if response.prepared:  # shows that the node is in contact, and finds a reader who has left
+                await response.write(b":\n\n")
+
+    def _event_of(self, method: Method[..., ..., Any], result: Result) -> _Event:
+        return self._events.setdefault((id(method), result.kind, result.body), _Event(method, result))
+
+    async def _send(
+        self, request: web.Request, response: web.StreamResponse, machine: TargetMachine, event: _Event
+    ) -> bool:
+        """Send an event, or return False if the node has no room for it.
+
+        Raises:
+            ConnectionResetError: the reader has left, or has stalled while its memory was needed.
+        """
+        body, memory = event.result.body, machine.dispatcher.node.watch_memory
+        with closing(Outbox(memory)) as waiting:
+            if not waiting.hold(0, body):
+                return False
+            await asyncio.sleep(0)  # lets the other streams with this result find the event
+            async with event.lock:
+                if not event.text:
+                    # Decoding multiplies a result's size, so large results are decoded one at a time.
+                    async with self._decoding if len(body) > _PIECE_BYTES else nullcontext():
+                        event.text = b"data: %b\n\n" % await _render(
+                            request, machine, event.method, event.result
+                        )
+        async with _outbox_of(request, memory) as outbox:
+            buffered = min(len(event.text), _TLS_BUFFER_BYTES if request.secure else _PIECE_BYTES)
+            if not outbox.hold(buffered, body, event.text):
+                return False
             await response.prepare(request)  # only now, so that a first failure sets the status
-            await response.write(chunk)
+            # The transport copies what it cannot send at once, so it gets one piece at a time.
+            for start in range(0, len(event.text), _PIECE_BYTES):
+                await response.write(event.text[start : start + _PIECE_BYTES])
+                await request.writer.drain()
+                outbox.record_progress()
+        return True
+
+
+@asynccontextmanager
+async def _outbox_of(request: web.Request, memory: WatchMemory) -> AsyncIterator[Outbox]:
+    """Yield an outbox. If the node ends it, abort the block and the connection, and raise ConnectionResetError."""
+    try:
+        async with asyncio.timeout(None) as lifetime:
+            with closing(Outbox(memory, partial(lifetime.reschedule, 0))) as outbox:
+                yield outbox
+    except TimeoutError:
+        if request.transport is not None:
+            request.transport.abort()
+        raise ConnectionResetError from None
+
+
+def _limit_buffers(request: web.Request) -> None:
+    """Keep the transport and the kernel from queueing megabytes for a reader who has stalled."""
+    if (transport := request.transport) is not None and not transport.is_closing():
+        transport.set_write_buffer_limits(_IDLE_BUFFER_BYTES)
+        if sys.platform == "linux":
+            with suppress(OSError):
+                connection = transport.get_extra_info("socket")
+                connection.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, _PIECE_BYTES)
 
 
 def _read_arguments(request: web.Request, method: Method[..., ..., Any]) -> tuple[Any, ...]:

@@ -27,6 +27,7 @@ from raftlog.machine.split_risks import GROUP_NUMBERS
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node import Node
 from raftlog.node.applying.queries import SLICE_BYTES, Answer, Answers, LateResult
+from raftlog.node.watch_memory import Outbox
 from raftlog.server.access import AccessRole, Permit
 from raftlog.server.services.dispatcher import Dispatcher, Forwarder
 from raftlog.server.services.limits import ServiceLimits
@@ -55,7 +56,7 @@ from raftlog.transport.client.frames import (
 from raftlog.transport.client.link import Link, LinkBroken
 from raftlog.transport.client.local_link import LocalLink
 from raftlog.transport.client.pieces import node_end
-from raftlog.transport.client.watching import NOTHING, RESULT_KINDS, UNCHANGED
+from raftlog.transport.client.watching import NO_ROOM, NOTHING, RESULT_KINDS, UNCHANGED
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.util.event_loop import Wakeup
 
@@ -71,6 +72,8 @@ _RETURN_SECONDS = 15.0
 """How long a client counts as connected after it has announced its return."""
 _MAX_CANCELLED = 1024
 """How many cancelled queries a stream remembers."""
+_RESULT_COPIES = 3
+"""A result that is being sent is also in the encoded replies, and in the frame."""
 _kind, _needed_round = attrgetter("kind"), attrgetter("needed_round")
 
 
@@ -81,12 +84,17 @@ class ClientStream:
     - Each call that is read is passed on once and, while the link lasts, answered once.
     - `_call_metrics` counts unanswered calls, and `_bytes` the size of their frames. While either exceeds its limit, no
       frames are read, which applies backpressure to the client.
+    - `_outbox` is charged for each result of a poll until it is sent. Only `_holds` says which results those are.
     - A command allocates no Python object beyond its decoded fields and its result. All bookkeeping is per frame.
     """
 
     def __init__(self, dispatcher: Dispatcher, link: Link, permit: Permit | None, client: str = "") -> None:
         node = self._node = dispatcher.node
-        self._link = node_end(link)
+        self._outbox = Outbox(node.watch_memory, self._end_stalled)
+        self._holds: deque[tuple[Sequence[Result], int]] = deque()
+        """The results in `_answers` that are of polls, with their charges."""
+        self._lifetime = asyncio.timeout(None)
+        self._link = node_end(link, self._outbox.record_progress)
         limits = self._limits = dispatcher.limits
         self._permit = permit
         self._calls = 0
@@ -113,7 +121,7 @@ class ClientStream:
         self._has_room = Wakeup()
         self._checks = CallChecks(dispatcher, permit, client)
         self._queries = StreamQueries(
-            node, limits, self._checks, self._answer, self._has_work.set, self._presence
+            node, limits, self._checks, self._answer, self._answer_poll, self._has_work.set, self._presence
         )
 
     async def run(self) -> None:
@@ -121,10 +129,11 @@ class ClientStream:
 
         Raises:
             BadFrame: the client violates the protocol. The link stays open, so that the caller can send the message.
+            LinkBroken: the client has stopped reading the results of its watches, and their memory is needed.
         """
         protocol_error = ""
         try:
-            async with asyncio.TaskGroup() as tasks:
+            async with self._lifetime, asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._write())
                 try:
                     await self._read()
@@ -136,8 +145,14 @@ class ClientStream:
                     protocol_error, self._presence.has_ended = str(error), True
                 self._client_done = True
                 self._has_work.set()
+        except TimeoutError:
+            raise LinkBroken("the client has stopped reading the results of its watches") from None
         finally:
             self._presence.has_ended = True
+            self._outbox.close()
+            # A poll that is still held refers to the stream.
+            self._answers.clear()
+            self._holds.clear()
             # The queries refer back to the stream, and a cycle that `GcTuner` has frozen is never freed.
             del self._queries
             if self._presence.may_return:
@@ -291,6 +306,22 @@ class ClientStream:
             self._answers.append((received, first, results, read_position))
             self._has_work.set()
 
+    def _answer_poll(
+        self, received: ReceivedFrame, number: int, result: Result, read_position: Position | None
+    ) -> None:
+        """Queue a poll's result, which comes whether or not the client reads. Without room, the client asks again."""
+        results = [result]
+        if result is not UNCHANGED and result.kind in RESULT_KINDS and not self._presence.has_ended:
+            if self._outbox.hold(size := _RESULT_COPIES * len(result.body)):
+                self._holds.append((results, size))
+            else:
+                results = [NO_ROOM]
+        self._answer(received, number, results, read_position)
+
+    def _end_stalled(self) -> None:
+        self._presence.has_ended = True
+        self._lifetime.reschedule(0)
+
     # Writing.
 
     async def _write(self) -> None:
@@ -394,6 +425,7 @@ class ClientStream:
         self._pings.pop(group, None)
         answered_frames: list[ReceivedFrame] = []
         runs: list[ReplyRun] = []
+        held_bytes = 0
         while (
             self._answers
             and self._answers[0][0].group == group
@@ -405,10 +437,13 @@ class ClientStream:
             self._calls -= len(results)
             answered_frames.append(received)
             runs.append((first, results))
+            if self._holds and self._holds[0][0] is results:
+                held_bytes += self._holds.popleft()[1]
         if any(map(_needed_round, answered_frames)):
             status = self._with_offer(status)
         for frame in pack_frames(status, runs, self._limits.frame_bytes):
             await self._link.send(frame)
+        self._outbox.release(held_bytes)
         # Release a request frame's bytes only after its last result has been sent.
         for received in answered_frames:
             if not received.unanswered:
@@ -643,14 +678,16 @@ class StreamQueries:
         limits: ServiceLimits,
         checks: CallChecks,
         answer: OnResults,
+        answer_poll: Callable[[ReceivedFrame, int, Result, Position | None], None],
         wake: Callable[[], None],
         presence: _Presence,
     ) -> None:
-        """Create the queue. `answer` receives results, and `wake` is called when queries become `ready`."""
+        """Create the queue. The `answer` callbacks receive results. `wake` is called when queries become `ready`."""
         self._node = node
         self._limits = limits
         self._checks = checks
         self._answer = answer
+        self._answer_poll = answer_poll
         self._wake = wake
         self._presence = presence
         self.ready: deque[tuple[ReceivedFrame, int, Sequence[Query]]] = deque()
@@ -697,9 +734,10 @@ class StreamQueries:
         async def ask(position: int, query: Query) -> None:
             result, status = await gateway.exchange(leader, received.group, query, received.signatures)
             read_position = None if status is None else Position(status.applied + 1, status.begun)
-            if query.seen is not None:
-                result = self._if_still_allowed(received, query, result)
-            self._answer(received, first + position, [result], read_position)
+            if query.seen is None:
+                self._answer(received, first + position, [result], read_position)
+            else:
+                self._end_poll(received, first + position, query, result, read_position)
 
         refused = self._checks.call_refusals(received, AccessRole.READ, queries)
         for position, result in refused.items():
@@ -755,14 +793,22 @@ class StreamQueries:
         for position, (poll, query) in enumerate(zip(polls, checked, strict=True)):
             number, query = first + position, msgspec.structs.replace(query, seen=poll.seen)
             caller = _StreamCaller(self._presence, self._checks, received, number)
-            done = partial(self._answer_poll, received, number, query)
+            done = partial(self._end_poll, received, number, query)
             if position in refused or not self._node.poll(received.group, query, caller, done):
                 self.ready.append((received, number, [msgspec.structs.replace(poll, seen=None)]))
             elif poll.seen == NOTHING:
                 self._checks.record_calls(received, [query])
 
-    def _answer_poll(self, received: ReceivedFrame, number: int, query: Query, result: Result) -> None:
-        self._answer(received, number, self._within_limit([self._if_still_allowed(received, query, result)]))
+    def _end_poll(
+        self,
+        received: ReceivedFrame,
+        number: int,
+        query: Query,
+        result: Result,
+        read_position: Position | None = None,
+    ) -> None:
+        [result] = self._within_limit([self._if_still_allowed(received, query, result)])
+        self._answer_poll(received, number, result, read_position)
 
     def _if_still_allowed(self, received: ReceivedFrame, query: Query, result: Result) -> Result:
         """Return a poll's result, or a rejection if the caller has lost its role during the wait."""

@@ -189,6 +189,7 @@ class Dispatcher:
             # The digest is of a merged result, so it says nothing to a shard.
             read = partial(self.run, msgspec.structs.replace(request, seen=NOTHING), read_part)
             if digest_of((response := await read()).result) == seen:
+                del response  # nothing is charged for it during the wait
                 is_changed = await self._wait_for_change(request, parts)
                 response = await read() if is_changed else Response(UNCHANGED)
         self.admit(request)  # the caller may have lost its role during the wait

@@ -188,7 +188,8 @@ class Gateway:
 
     async def _serve_own(self, link: Link) -> None:
         try:
-            await ClientStream(Dispatcher(self._node, on_error=self._on_error), link, None).run()
+            with suppress(LinkBroken):
+                await ClientStream(Dispatcher(self._node, on_error=self._on_error), link, None).run()
         finally:
             await link.close()
 

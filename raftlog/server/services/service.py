@@ -43,6 +43,7 @@ class Service:
 
         Raises:
             BadFrame: the client violates the protocol. End the link with INVALID_ARGUMENT and the error's message.
+            LinkBroken: the client has stalled, and the node needs the memory of its watches' results.
         """
         await ClientStream(self.dispatcher, link, permit, client).run()
 

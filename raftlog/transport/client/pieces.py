@@ -207,8 +207,9 @@ class BlockingEnd(_End):
 class NodeEnd(_End):
     """A node's `Link` that sends and receives large frames in pieces, if the client can."""
 
-    def __init__(self, link: Link) -> None:
+    def __init__(self, link: Link, on_piece_sent: Callable[[], None] = lambda: None) -> None:
         super().__init__(asyncio.get_running_loop().time)
+        self._on_piece_sent = on_piece_sent
         self._link = link
         self.close = link.close
         self._is_sending = False
@@ -225,6 +226,7 @@ class NodeEnd(_End):
             else:
                 for message in self._messages(frame):
                     await self._link.send(message)
+                    self._on_piece_sent()
         finally:
             self._is_sending = False
 
@@ -250,6 +252,6 @@ class NodeEnd(_End):
             done.set()
 
 
-def node_end(link: Link) -> Link:
+def node_end(link: Link, on_piece_sent: Callable[[], None] = lambda: None) -> Link:
     """Return the link with which a node serves a stream. A client in the node's process needs no pieces."""
-    return link if isinstance(link, LocalLink) else NodeEnd(link)
+    return link if isinstance(link, LocalLink) else NodeEnd(link, on_piece_sent)

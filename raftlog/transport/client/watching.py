@@ -16,6 +16,13 @@ UNCHANGED: Final = Result(Kind.OK, b"\xc1")
 """The reply to a poll that has found no other result in time. No MessagePack value begins with this byte."""
 RESULT_KINDS: Final = (Kind.OK, Kind.ERROR, Kind.FAULT)
 """The kinds of results that depend on the state, and not on the node or the caller."""
+NO_ROOM: Final = refusal(
+    Kind.FAILED,
+    "this node's memory for watches is full of results that are still being sent: watch smaller results, "
+    "or spread the watches over the nodes with follow=False",
+    retry_after=250_000,
+)
+"""The reply to a poll whose result the node has dropped."""
 MAX_WATCHES = 15_000
 """The number of waiting polls at which a node rejects new watches. It is below a stream's limit of calls."""
 

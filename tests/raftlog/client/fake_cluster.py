@@ -19,6 +19,7 @@ from raftlog.machine.method import command, query
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.state_machine import Context
 from raftlog.machine.typed_machine import Machine
+from raftlog.node.watch_memory import WatchMemory
 from raftlog.server.services import Service
 from raftlog.testing.loop import run
 from raftlog.transport.client.consistency import Level
@@ -124,6 +125,7 @@ class FakeNode:
         self.machines = SimpleNamespace(
             directory=MachineDirectory((only,)), awaited=[], listed=NO_GROUPS, class_of=lambda group: Register
         )
+        self.watch_memory = WatchMemory(lambda: 0)
         self.log = log
         self.name = name
         self.batches: list[Sequence[Command]] = []

@@ -15,12 +15,16 @@ from raftlog.machine.leader_view import PATIENT_CALLER
 from raftlog.machine.result import Kind, Result
 from raftlog.node import watch_memory
 from raftlog.node.calls import watch_budget, watches
+from raftlog.server.services import Service
 from raftlog.transport.client import watching
+from raftlog.transport.client.frames import PROTOCOL_VERSION, ClientFrame, encode_client_frame
+from raftlog.transport.client.link import LinkBroken
 from statemachines.kv import KeyValue
 from tests.raftlog.server.access import support as access
+from tests.raftlog.server.services.memory_link import MemoryConnection
 from tests.support.cluster import client_of, cluster_test, follower_of, leader_of
 from tests.support.polling import until
-from tests.support.stock import Stock
+from tests.support.stock import Stock, poll_frame
 
 
 def counts_of(host):
@@ -198,6 +202,48 @@ async def test_large_arguments_fill_the_memory_until_their_watchers_leave(world,
             assert await watch.get() == 1
 
 
+@cluster_test(machine=Stock)
+async def test_a_stalled_stream_is_ended_when_another_watcher_needs_its_memory(world, monkeypatch):
+    monkeypatch.setattr(watch_memory, "MAX_UNSENT_BYTES", 100_000)
+    node, stalled = leader_of(world).node, MemoryConnection(1)
+    serving = asyncio.create_task(Service(node).serve_link(stalled.node))
+    await stalled.client.send(
+        encode_client_frame(ClientFrame(protocol_version=PROTOCOL_VERSION))
+    )  # fills the link
+    await stalled.client.send(poll_frame(10_000, range(20)))
+    await asyncio.sleep(10)
+    assert 90_000 < node.watch_memory.unsent <= 100_000
+    assert not serving.done()
+    async with (
+        client_of(world, "c", [leader_of(world)]) as client,
+        client.watch(Stock.label, "tea", 10_000) as watch,
+    ):
+        assert int(await watch.get()) == 0
+    with pytest.raises(LinkBroken, match="stopped reading"):
+        await serving
+    assert node.watch_memory.unsent == 0
+
+
+@cluster_test(machine=Stock)
+async def test_results_that_do_not_fit_together_all_arrive(world, monkeypatch):
+    async def record(reader):
+        async for label in client.watch(Stock.label, "tea", 10_000, reader % 2):
+            seen[reader] = int(label)
+
+    monkeypatch.setattr(watch_memory, "MAX_UNSENT_BYTES", 100_000)
+    seen = {}
+    async with client_of(world, "c", [leader_of(world)]) as client:
+        watchers = [asyncio.create_task(record(reader)) for reader in range(12)]
+        for count in range(3):
+            await client.call(Stock.put, "tea", count)
+            await until(
+                lambda count=count: seen == dict.fromkeys(range(12), count), timeout=10, interval=0.05
+            )
+        assert leader_of(world).node.watch_memory.unsent == 0
+        for watcher in watchers:
+            watcher.cancel()
+
+
 @pytest.mark.parametrize("lacks", ["nothing", "memory", "time"])
 @cluster_test(machine=Stock)
 async def test_watches_stay_within_the_memory_and_follow_a_model(world, lacks, monkeypatch):
@@ -262,7 +308,7 @@ async def test_costly_matching_makes_watches_coarse_until_it_is_paid_for(world, 
 
 
 def test_matching_stops_beyond_its_share_of_the_time_and_resumes():
-    budget, now = watch_budget.WatchBudget(watch_memory.WatchMemory()), 0
+    budget, now = watch_budget.WatchBudget(watch_memory.WatchMemory(lambda: 0)), 0
     for _ in range(100):
         budget.pay_matching(10_000, now := now + 100_000)
         assert budget.may_match(now)

@@ -1,6 +1,8 @@
 """A served state machine, and readers of HTTP responses."""
 
+import asyncio
 import json
+import socket
 from contextlib import asynccontextmanager
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
@@ -90,3 +92,15 @@ def fetch(url, body=None):
     except HTTPError as answer:
         with answer:
             return answer.code, answer.read()
+
+
+async def stalled_reader(address, path):
+    """Request a path, and return the socket, which has next to no buffer."""
+    loop, (host, _, port) = asyncio.get_running_loop(), str(address).rpartition(":")
+    reader = socket.socket()
+    reader.setblocking(False)
+    reader.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+    await loop.sock_connect(reader, (host, int(port)))
+    await loop.sock_sendall(reader, f"GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
+    assert await loop.sock_recv(reader, 12) == b"HTTP/1.1 200"
+    return reader

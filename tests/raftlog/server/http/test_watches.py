@@ -1,12 +1,16 @@
 """`GET /v1/watch/QUERY`."""
 
+import asyncio
 import json
+from contextlib import ExitStack, suppress
 
 import aiohttp
 import pytest
 
 from raftlog.core.ids import META_GROUP
-from tests.raftlog.server.http.support import served
+from raftlog.node import watch_memory
+from raftlog.server.http import watches
+from tests.raftlog.server.http.support import served, stalled_reader
 from tests.support.polling import until
 from tests.support.servers import HERE, member
 from tests.support.stock import Stock
@@ -78,3 +82,49 @@ async def test_a_stream_goes_on_when_its_node_lets_go_of_the_polls(tmp_path):
         replica.watches.end()
         await http.post("/v1/put", json={"item": "tea", "count": 2})
         assert await next_event(stream) == (None, {"result": 0.5})
+
+
+SIZE = 900_000
+LABEL = f"/v1/watch/label?item=tea&size={SIZE}"
+
+
+@pytest.mark.linux
+async def test_stalled_readers_share_one_event_and_free_it_when_they_leave(tmp_path, monkeypatch):
+    async def render(*arguments):
+        renders.append(None)
+        return await original(*arguments)
+
+    renders, original = [], watches._render
+    monkeypatch.setattr(watches, "_render", render)
+    async with member(tmp_path, Stock, http=HERE) as server:
+        memory = server.node.watch_memory
+        with ExitStack() as readers:
+            for _ in range(10):
+                readers.enter_context(await stalled_reader(server.http_address, LABEL))
+            assert len(renders) == 1
+            assert 2 * SIZE < memory.unsent < 3 * SIZE
+        await until(lambda: memory.unsent == 0, timeout=60)
+
+
+@pytest.mark.linux
+async def test_a_stalled_reader_is_ended_when_another_needs_its_memory(tmp_path, monkeypatch):
+    monkeypatch.setattr(watch_memory, "MAX_UNSENT_BYTES", 3 * SIZE)
+    monkeypatch.setattr(watch_memory, "STALL_TIME", 0)
+    async with member(tmp_path, Stock, http=HERE) as server, aiohttp.ClientSession() as http:
+        with await stalled_reader(server.http_address, LABEL.replace(str(SIZE), str(SIZE + 1))) as stalled:
+            async with http.get(f"http://{server.http_address}{LABEL}") as stream:
+                assert await stream.content.readexactly(SIZE) == b'data: {"result":"0'.ljust(SIZE)
+            received = 0
+            with suppress(ConnectionResetError):
+                while data := await asyncio.get_running_loop().sock_recv(stalled, 1 << 16):
+                    received += len(data)
+            assert received < SIZE
+
+
+async def test_a_watch_is_rejected_while_others_fill_the_memory(tmp_path, monkeypatch):
+    monkeypatch.setattr(watch_memory, "MAX_UNSENT_BYTES", SIZE)
+    async with member(tmp_path, Stock, http=HERE) as server, aiohttp.ClientSession() as http:
+        assert watch_memory.Outbox(server.node.watch_memory).hold(SIZE)
+        monkeypatch.setattr(watches, "_NO_ROOM_SECONDS", 0)
+        async with http.get(f"http://{server.http_address}{LABEL}") as response:
+            assert (response.status, "still being sent" in await response.text()) == (503, True)

@@ -13,6 +13,7 @@ from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import ClusterId, GroupId
 from raftlog.machine.event import Position
 from raftlog.machine.result import Kind, Refusal, Result, refusal
+from raftlog.node.watch_memory import WatchMemory
 from raftlog.server.services import Service, ServiceLimits
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.frames import (
@@ -41,6 +42,7 @@ class Node:
     def __init__(self) -> None:
         self.submitted: list[tuple[Sequence[Command], Callable[[Sequence[Result]], None]]] = []
         self.reads: list[tuple[Level, Callable[[Result | None], None]]] = []
+        self.watch_memory = WatchMemory(lambda: 0)
         self.queried = 0
         self.answer_size = 1
         self.late: dict[bytes, asyncio.Future[Result]] = {}
