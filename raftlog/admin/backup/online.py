@@ -50,6 +50,10 @@ from raftlog.util.failpoints import INERT, Failpoints
 _RETRY_SECONDS = 0.5
 _MAX_BROKEN_TRANSFERS = 10
 """How many downloads of a group may fail after starting, before the backup is abandoned."""
+_NO_SPACE_ADVICE = (
+    "A backup needs space for a snapshot on a node's own disk: enlarge that disk, or add --latest to copy the last "
+    "snapshot, which lacks later writes"
+)
 _MAX_ATTEMPTS = 10
 """How often a backup starts over while state machines are being added, removed or split, or checkpoints are lost."""
 
@@ -141,7 +145,7 @@ async def back_up(
     Group 0 comes first, and the list in its snapshot determines which groups follow. If one of those groups is
     removed before it is copied, or has released its state after a split, the backup starts over. A parent that is only
     sealed still has every write from before the backup. `on_note` receives the reason when the backup begins to wait
-    for a placed group.
+    for a placed group, or repeats a failed snapshot.
 
     If an empty parent of a finished split cannot be copied, the backup omits all such parents, and also removes them
     from its list. They have only old events, which no backup has.
@@ -351,11 +355,15 @@ class _GroupCopy:
             stalled = self._loop.time() - self._progress_at > self._options.stall_timeout
             if lost and (stalled or lost == len(candidates)):
                 raise _StartOver(f"a checkpoint was lost (group {self._group}: {self._reasons()})")
+            if candidates and all(_lacks_space(self._errors[address]) for address, _, _ in candidates):
+                raise CannotBackUp(f"{self._failure()}. {_NO_SPACE_ADVICE}")
             if stalled or denied or self._broken_transfers > _MAX_BROKEN_TRANSFERS:
                 raise self._failure()
-            if not is_announced and self._cluster.placed(self._group) is not None:
+            has_failed = any(isinstance(error, NoSnapshot) for error in self._errors.values())
+            if not is_announced and (has_failed or self._cluster.placed(self._group) is not None):
                 is_announced = True
-                self._on_note(f"waiting for {self._cluster.listed.name_of(self._group)}: {self._reasons()}")
+                name = self._cluster.listed.name_of(self._group) or f"group {self._group}"
+                self._on_note(f"waiting for {name}: {self._reasons()}")
             await asyncio.sleep(_RETRY_SECONDS)
             await self._cluster.refresh()
 
@@ -546,6 +554,11 @@ async def _joined(fetched: list[bytes], rest: AsyncIterator[bytes]) -> AsyncIter
         yield fetched.pop(0)
     async for part in rest:
         yield part
+
+
+def _lacks_space(error: Exception) -> bool:
+    """Return whether a node has no space for a snapshot. Nodes report their failures only as text."""
+    return any(cause in str(error) for cause in ("no space", "disk is full"))
 
 
 def _old_fault(status: StatusReply) -> str:

@@ -57,6 +57,20 @@ async def test_a_backup_is_the_state_with_everything_acknowledged_before(
     assert names_in(tmp_path) == ["b"]
 
 
+@backup_test(45)
+async def test_a_backup_fails_at_once_if_no_node_has_space_for_a_snapshot(
+    world: SimulatedCluster, nodes: SimNodes, tmp_path: Path
+) -> None:
+    await add(world, 1)
+    for host in world.hosts:
+        host.disk.capacity = 0
+    began = asyncio.get_running_loop().time()
+    with pytest.raises(CannotBackUp, match=r"no space.*enlarge that disk, or add --latest"):
+        await back_up_to(nodes, tmp_path / "b")
+    assert asyncio.get_running_loop().time() - began < BackupOptions().stall_timeout  # in virtual time
+    assert names_in(tmp_path) == []
+
+
 @pytest.mark.medium
 @backup_test(44, part_size=PART_SIZE)
 async def test_a_backup_is_taken_over_slow_connections(
