@@ -173,6 +173,8 @@ KEEPS_DATES = 12
 """The first level at which time without a leader does not delay a timer for a date, by default."""
 TIMERS_WAIT_FOR_SPACE = 12
 """The first level at which a timer that would grow the tables beyond their limit waits for space."""
+LIMITS_ALL_STATES = 12
+"""The first level at which scarce disk space also limits SQL databases, key-value stores and topics."""
 GUARDS_SQL_ROWS = 12
 """The first level at which `or replace` and drops run no foreign key actions that a program has not asked for."""
 LIMITS_RESULTS = 12

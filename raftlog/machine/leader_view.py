@@ -87,6 +87,8 @@ class LeaderView:
         """Returns how long ago this node took over from a leader, or None unless it leads and has caught up."""
         self.feature_level: Callable[[], int | None] = lambda: None
         """Returns the feature level of the last applied entry, which may be above the last command's."""
+        self.size_limit: Callable[[], int] = lambda: 0
+        """Returns the `Context.table_limit` of the last applied entry."""
         self.monotonic: Callable[[], float] = lambda: 0.0
         """Returns the time of this node, in seconds."""
         self.caller = PATIENT_CALLER

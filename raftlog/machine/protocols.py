@@ -201,6 +201,22 @@ class KeepsIds(Protocol):
         ...
 
 
+class DiskUsage(NamedTuple):
+    """The bytes of a ready-made state machine that stops growing at `Context.table_limit`.
+
+    Its method `_report_disk_usage` returns these fields as a tuple, or None. A command may be running meanwhile.
+    """
+
+    size: int
+    """The bytes that the limit applies to."""
+    used: int
+    """The part of `size` that new data cannot reuse."""
+    file_bytes: int
+    """The size of the state's own files."""
+    copies: float
+    """The multiple of `size` that files, snapshots and a deletion of everything need on the disk."""
+
+
 @dataclass(frozen=True, slots=True)
 class QuotaUsage:
     """The bytes that a state machine uses, and may use."""

@@ -158,7 +158,7 @@ class Context:
         self.level = level
         """The feature level of raftlog that is in force at this place in the log."""
         self.table_limit = 0
-        """The bytes beyond which this command must not grow the tables, because disks are nearly full; 0 if none."""
+        """The bytes beyond which this command must not grow the tables or the store on scarce disks; 0 if none."""
         self._durations = frozenset[int]()
         """The milliseconds that the running methods have received as durations, and may pass on without a unit."""
         self._random: Random | None = None

@@ -111,7 +111,7 @@ class Notice(StrEnum):
     `raftlog dismiss` ends this notice.
     """
     TABLES_NEED_SPACE = auto()
-    """The tables have nine tenths of the size that the disks have space for, or timers wait for space."""
+    """A state has nearly the size that the disks have space for, or timers wait for space."""
     TABLES_REBUILT = auto()
     """A file of the tables was damaged or had no space in the last hour."""
     TIMER_FAILED = auto()

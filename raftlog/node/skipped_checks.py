@@ -48,6 +48,7 @@ KNOWN_CHECKS = {
         "an archive that falls behind goes unnoticed; the node keeps its log up to its size limit",
         "when an archiver reports",
     ),
+    "disk_usage": ("the state may fill the disk", "when the class reports its size"),
     "quota": ("a store that approaches its quota goes unnoticed", "when the class reports its usage"),
     "split_trial": (
         "the findings of a trial from before a restart are lost",

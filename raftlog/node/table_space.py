@@ -1,7 +1,8 @@
 """`TableSpace`: keeps tables from filling the disk, so that reads, deletions, snapshots and backups stay possible.
 
 Each node works out how large a group's tables may get on its disk. The leader puts a limit into the log, because all
-replicas must reject the same commands.
+replicas must reject the same commands. For the ready-made state machines, `raftlog.server.disk_watch` supplies the
+node's limit.
 """
 
 import asyncio
@@ -12,7 +13,7 @@ from typing import Final
 from raftlog.core.deployment import CodeReport, encode_table_limit
 from raftlog.core.ids import NOTHING, EntryId, Micros, NodeId
 from raftlog.core.ready import Proposed
-from raftlog.core.versions import SHARES_TABLES
+from raftlog.core.versions import LIMITS_ALL_STATES, SHARES_TABLES
 from raftlog.machine.saving import scratch_space
 from raftlog.node.conditions import Condition, Notice
 from raftlog.node.state.replica_state import ReplicaState
@@ -21,7 +22,7 @@ from raftlog.util.units import format_size
 RESERVED_BYTES = 256 << 20
 """The max space kept free for the log and for replaced files. It is at most eight times the size of the tables."""
 MIN_LIMIT = 1 << 20
-_AMPLE_BYTES: Final = 1 << 30
+AMPLE_BYTES: Final = 1 << 30
 """While tables may grow by so much, the log has no limit."""
 _CHECK_SECONDS: Final = 1.0
 
@@ -35,6 +36,8 @@ class TableSpace:
         self.own_limit = 0
         """The bytes of rows that this node has space for in the group; 0 if that is ample or unknown."""
         self._shortage = ""
+        self._state_bytes: int | None = None
+        """The used bytes of a state without tables, once `limit_state` was called."""
         self._reserve_bytes = 0
         self._appended: EntryId = NOTHING
 
@@ -105,13 +108,21 @@ class TableSpace:
         reserved = min(RESERVED_BYTES, 8 * sum(size for size, _ in needs))
         # Half of that is for the log, whose growth and compaction must not move the limit.
         needed = sum(need for _, need in needs) + reserved - min(self._context.wal.size, reserved // 2)
-        if (room := int((free - needed) / self._bytes_per_row_byte / max(1, len(needs)))) < _AMPLE_BYTES:
+        if (room := int((free - needed) / self._bytes_per_row_byte / max(1, len(needs)))) < AMPLE_BYTES:
             self.own_limit = max(MIN_LIMIT, self.size + room)
         if self.own_limit and self.size > self.own_limit * 9 // 10:
             self._shortage = (
                 f"its disk has {format_size(free)} free, and snapshots and backups of its tables need "
                 f"{format_size(max(0, needed))} more"
             )
+
+    def limit_state(self, limit: int, used: int) -> None:
+        """Set this node's limit for a state without tables, or 0 if the space is ample."""
+        if self._replica.raft.state.membership.versions.level < LIMITS_ALL_STATES:
+            return
+        if limit != self.own_limit:
+            self._context.schedule_full_run()
+        self.own_limit, self._state_bytes = limit, used
 
     def lead(self, reports: Mapping[NodeId, CodeReport], now: Micros) -> None:
         """Append the limit that the leader and a quorum have space for, if that has changed enough."""
@@ -132,14 +143,32 @@ class TableSpace:
         # A minority with small disks must not stop all writes. Such a node stops applying, as on any full disk.
         binding = (limit for limit in sorted(limits.values()) if limit == own or not quorum_exceeds(limit))
         wanted, current = next(binding, 0), self._limit_in_force
-        is_close = (
-            wanted and current and abs(wanted - current) <= max(wanted // 100, (wanted - self.size) // 4)
-        )
+        room = wanted - (self._state_bytes or self.size)
+        is_close = wanted and current and abs(wanted - current) <= max(wanted // 100, room // 4)
         if wanted != current and not is_close and not (state.constraints.holds_log or state.disk.full):
             if isinstance(outcome := raft.propose_no_op(encode_table_limit(wanted), now), Proposed):
                 self._appended = outcome.id
 
     def conditions(self) -> Iterator[Condition]:
+        return (
+            self._table_conditions()
+            if self._state_bytes is None
+            else self._state_conditions(self._state_bytes)
+        )
+
+    def _state_conditions(self, used: int) -> Iterator[Condition]:
+        limit = min(filter(None, (self.own_limit, self._limit_in_force)), default=0)
+        waiting = self._replica.applier.timers.waiting_count if self._limit_in_force else 0
+        if waiting or (limit and used > limit * 8 // 10):
+            timers = f"; timers that wait for space: {waiting:,}" if waiting else ""
+            yield Condition(
+                Notice.TABLES_NEED_SPACE,
+                f"the state has {format_size(used)}, and the disks have space for {format_size(limit)} with its "
+                f"snapshots and log{timers}. Beyond that, writes that enlarge the state are rejected: delete data, or "
+                "enlarge the disks",
+            )
+
+    def _table_conditions(self) -> Iterator[Condition]:
         limit, cause = self._limit_in_force, self._shortage
         if not cause and limit and self.size > limit * 9 // 10:
             cause = "the leader has found too little space on the disks"

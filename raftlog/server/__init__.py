@@ -4,7 +4,7 @@ Start reading at `server`, which wires the other modules together.
 
 - Lifecycle: `options`, `context`, `data_directory`, `enrollment`, `node_runner`, `startup_progress`, `readdress`,
   `restart_turn`.
-- The host: `ports` and `listener`, which simulations replace, and `memory_watch`.
+- The host: `ports` and `listener`, which simulations replace, `memory_watch` and `disk_watch`.
 - Users' classes: `machine_loader` imports them, and `upgrade_check` compares a changed class with its predecessor.
 - Shards: `declared_layouts` checks the configured numbers, and `splitting` has the dry runs and trials of splits.
 - Ports: `grpc`, `http` (opened by `http_listener`, assembled in `http_app`), `console` and `front_end`. All of them

@@ -69,5 +69,5 @@ def _disk_conditions(context: ServerContext, node: Node) -> Iterator[Condition]:
             Notice.DISK_FILLS_UP,
             f"its disk is {100 - 100 * space.free // space.size}% full, with {format_size(space.free)} free, and a "
             "full disk takes no writes: enlarge the disk, remove other programs' files, or delete data and run "
-            "`raftlog snapshot` twice (`raftlog docs troubleshooting#disks`)",
+            "`raftlog snapshot` twice, which shrinks no SQL database (`raftlog docs troubleshooting#disks`)",
         )

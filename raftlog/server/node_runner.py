@@ -14,6 +14,7 @@ from raftlog.node.group_manager import Layout
 from raftlog.node.hash_seeds import AWAITS_RESTART
 from raftlog.server.conditions import process_conditions, service_conditions
 from raftlog.server.context import ServerContext
+from raftlog.server.disk_watch import watch_disk
 from raftlog.server.errors import CannotServe
 from raftlog.server.handlers.runner import HandlerRunner
 from raftlog.server.listener import Listener
@@ -220,6 +221,7 @@ class NodeRunner:
         context.start.checked_groups = 0, sum(len(check.pending) for check in self._pending_checks)
         background = [context.tasks.create_task(context.start.report_replay(node), name="start")]
         background.append(context.tasks.create_task(self._adopt_hash_seed(node), name="hash seed"))
+        background.append(context.tasks.create_task(watch_disk(context, node), name="disk watch"))
         if context.ports.memory_use() is not None:
             background.append(context.tasks.create_task(fit_default_quotas(context, node), name="quotas"))
         if node.new_addresses.moves:

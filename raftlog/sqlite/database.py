@@ -407,7 +407,12 @@ class Database:
         self._trials.end()
         self.before_change()
         self.revision += 1
-        return self._transactions.command(work, context, fails, size=size)
+        value = self._transactions.command(work, context, fails, size=size)
+        if context.table_limit:
+            self._space.count_free_pages()
+            if not self._connection.raw.in_transaction:  # the command had its own
+                self._space.after_commit()
+        return value
 
     def _at_real_time(self, work: Callable[..., T]) -> Callable[..., T]:
         """Return `work` for a direct call, whose SQL must see the same clock as the queries do, also in a redo."""
@@ -740,6 +745,7 @@ class Database:
         self._connection.attach(raw, file, partial(_remove, raw, self._descriptor, file))
         self._statements.on_connect()
         self._schema.load()
+        self._space.count_free_pages()
         self._transactions.prepare_for_commands()
 
     def _publish(self) -> None:

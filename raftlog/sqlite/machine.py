@@ -32,7 +32,7 @@ from raftlog.machine.event import Event
 from raftlog.machine.leader_view import PATIENT_CALLER, LeaderView
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.method import CommandMethod
-from raftlog.machine.protocols import Detail
+from raftlog.machine.protocols import Detail, DiskUsage
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.rollback import mark_rolled_back
 from raftlog.machine.saving.database_file import DatabaseView, is_disk_full
@@ -81,7 +81,8 @@ class SqlMachine(Machine):
     A node rejects the class if its SQLite lacks a feature, such as the JSON functions. With SQLite 3.36, the node
     starts but warns that replicas can diverge.
 
-    A command that does not fit on the leader's disk is retried until the client's deadline, and then raises
+    The database stops growing at about a quarter of the disk, so that deletions and snapshots still fit.
+    A command beyond that, or too large for the leader's disk, is retried until the client's deadline, and then raises
     `CallFailed`. A write needs space for the pages that it changes or deletes, and twice for the pages that it adds.
     With over 256 MiB free, it must leave up to 64 MiB spare. Concurrent writes can still make a committed command too
     large. If the command then stops all nodes, linearizable reads fail until space returns. A node that has rolled
@@ -202,6 +203,8 @@ class SqlMachine(Machine):
             max_query_temp_bytes=self.max_query_temp_bytes,
         )
         database.reserve_user_version(bool(self.migrations))
+        if self._leader_view is not None:
+            database._space.view = self._leader_view
         return database
 
     def apply(self, command: bytes, context: Context) -> Result:
@@ -315,6 +318,8 @@ class SqlMachine(Machine):
 
     def attach_leader_view(self, view: LeaderView) -> None:
         self._leader_view = view
+        if self._database is not None:
+            self._database._space.view = view
         reference = weakref.ref(self)  # a cycle would keep the file of a replaced state
 
         def dry_run_of(command: bytes) -> bytes | None:
@@ -324,6 +329,9 @@ class SqlMachine(Machine):
             return machine._DRY_RUN_PREFIX + command
 
         view.dry_run_of = dry_run_of
+
+    def _report_disk_usage(self) -> DiskUsage | None:
+        return None if self._database is None else self._database._space.usage()
 
     def _needs_dry_run(self, command: bytes) -> bool:
         """Return whether the leader tries a command before it enters the log. May run while a command runs."""

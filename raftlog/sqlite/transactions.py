@@ -232,6 +232,7 @@ class Transactions:
         self._uncommitted.clear()
         self._uncommitted_bytes = 0
         self._after_commit()
+        self._space.after_commit()
 
     def redo_after_disk_error(self) -> None:
         """Redo the uncommitted commands if SQLite rolled them back after a disk error, which even a query can cause.

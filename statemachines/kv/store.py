@@ -788,6 +788,12 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         remedy = "delete keys, or raise the quota with `raftlog kv quota SIZE`"
         return QuotaUsage(self.__used_bytes(), limit, self.__quota.is_default, remedy)
 
+    def _report_disk_usage(self) -> tuple[int, int, int, float] | None:
+        if self.__limit() is None:
+            return None
+        size = self.__used_bytes() + self.__history_bytes()
+        return size, size, 0, _DISK_COPIES
+
     # Hooks and snapshots
 
     def release_session_bindings(self, session: int, context: Context) -> bool:
@@ -1073,6 +1079,8 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         if event_bytes > context.event_room:
             raise TooLarge("events", context.event_room)
         limit = self.__limit()
+        if limit is not None and (disk_limit := self.__disk_limit(context)) is not None:
+            limit = min(limit, disk_limit)
         may_exceed = (
             limit is not None
             and self.__used_bytes() + event_bytes + timer_bytes + KEY_OVERHEAD * len(operations) > limit
@@ -1159,6 +1167,21 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             and self.__limit() is not None
         ):
             raise QuotaExceeded(self.__used_bytes(), quota.size)
+        if (
+            context.table_limit
+            and (limit := self.__disk_limit(context)) is not None
+            and self.__used_bytes() + growth > limit
+        ):
+            raise QuotaExceeded(self.__used_bytes(), limit)
+
+    def __disk_limit(self, context: Context) -> int | None:
+        """Return what scarce disks leave for the keys. A store without a quota does not expect `QuotaExceeded`."""
+        if not context.table_limit or context.level < _DISK_LIMIT_LEVEL or self.__limit() is None:
+            return None
+        return max(0, context.table_limit - self.__history_bytes())
+
+    def __history_bytes(self) -> int:
+        return 0 if (history := self.__history) is None else history.bytes
 
     def __require_room_for(self, context: Context, key: str, value: bytes, *, has_ttl: bool = False) -> None:
         timer = _TIMER_OVERHEAD * (has_ttl and key not in self._expiring)
@@ -1423,6 +1446,10 @@ _LEVEL = 7
 """The first feature level with transactions, leases and bulk deletion."""
 _HISTORY_LEVEL = 9
 """The first feature level with past versions and quotas."""
+_DISK_LIMIT_LEVEL = 12
+"""The first level at which scarce disk space lowers the quota."""
+_DISK_COPIES = 3
+"""A snapshot, the next snapshot, and an older snapshot that a backup or a peer is still reading."""
 _ONE_KEY_ROLLBACK_LEVEL = 10
 """The first level with `roll_back_key`."""
 _KEPT_EXPIRY_LEVEL = 10

@@ -104,7 +104,8 @@ class QuotaExceeded(MachineError):
     def __str__(self) -> str:
         return (
             f"the store has {raftlog.format_size(self.used)}, and this write would exceed its quota of "
-            f"{raftlog.format_size(self.quota)}: delete keys, or raise the quota with `raftlog kv quota SIZE`"
+            f"{raftlog.format_size(self.quota)}: delete keys, or raise the quota with `raftlog kv quota SIZE`. "
+            "If that command shows a larger quota, enlarge the disks"
         )
 
 

@@ -336,9 +336,11 @@ class Topics(Machine):
         - A batch that continues a forgotten sequence gets `NOT_ENOUGH_REPLICAS`. The client retries its oldest batch,
           and the sequence resumes there. Earlier batches then get `INVALID_RECORD`.
         - While the partition remembers 200,000 producers, a new producer gets `NOT_ENOUGH_REPLICAS`.
+
+        A batch also gets `NOT_ENOUGH_REPLICAS` while the disks have only the space that deletions and snapshots need.
         """
         log, topic_state = self._store.partition(topic, partition), self._topics[topic]
-        self._store.check_size(topic, batch, context.level)
+        self._store.check_size(context, topic, batch)
         segment_ms = topic_state.segment_ms if self._active_version >= 2 else None
         head, end = check_batch(batch, transactions=self._active_version >= 3), log.end
         transaction = self._transactions.for_batch(head, topic, partition)
@@ -949,6 +951,9 @@ class Topics(Machine):
     @property
     def dropped_bytes(self) -> int:
         return 0 if self._store.folder is None else self._store.folder.removed_bytes
+
+    def _report_disk_usage(self) -> tuple[int, int, int, float]:
+        return self._store.disk_usage()
 
     def use_scratch_folder(self, folder: Path) -> None:
         self._store.folder = RecordFolder(folder)

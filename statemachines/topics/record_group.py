@@ -100,7 +100,7 @@ class RecordGroup(Machine):
     def append(self, context: Context, topic: str, partition: int, batch: bytes) -> int:
         """Append a record batch in Kafka's format, and return the offset of its first record."""
         log, known = self._store.partition(topic, partition), self._topics[topic]
-        self._store.check_size(topic, batch, context.level)
+        self._store.check_size(context, topic, batch)
         head = check_batch(batch, transactions=True)
         if head.is_transactional and not self.is_admitted(head.producer, head.epoch, topic, partition):
             raise TopicsError(
@@ -247,6 +247,9 @@ class RecordGroup(Machine):
     @property
     def dropped_bytes(self) -> int:
         return 0 if self._store.folder is None else self._store.folder.removed_bytes
+
+    def _report_disk_usage(self) -> tuple[int, int, int, float]:
+        return self._store.disk_usage()
 
     def use_scratch_folder(self, folder: Path) -> None:
         self._store.folder = RecordFolder(folder)

@@ -6,7 +6,7 @@ from operator import itemgetter
 
 from raftlog import Context, LogClock
 from statemachines.topics import snapshot
-from statemachines.topics.append_buffer import RecordFolder
+from statemachines.topics.append_buffer import FILE_BYTES, RecordFolder
 from statemachines.topics.compaction import CompactionProcess
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.fetch import ReadPlan, run_reads
@@ -23,6 +23,10 @@ _DELAYS_TOMBSTONES_LEVEL = 10
 """The feature level from which the gap between two terms does not count towards the age of tombstones."""
 _COMPACTION_BACKOFF_MS = 60_000
 _MIN_STAMP_MS, _MAX_STAMP_MS = 500, 60_000
+_DISK_LIMIT_LEVEL = 12
+"""The first level at which scarce disk space limits the records."""
+_MIN_DISK_COPIES = 1.1
+"""Compaction and partial deletions rewrite some files."""
 _STAMPS_PER_LIMIT = 20
 """How often an idle log is stamped within an age limit. A new term loses the time since the last stamp."""
 
@@ -71,12 +75,33 @@ class TopicStore:
         )
         raise TopicsError(Code.NOT_LEADER_OR_FOLLOWER, reason)
 
-    def check_size(self, topic: str, batch: bytes, level: int) -> None:
-        """Raise `TopicsError` if a batch exceeds its topic's limit at a feature level."""
-        limit = int(self.topics[topic].settings.get("max.message.bytes", max_batch_bytes(level)))
+    def check_size(self, context: Context, topic: str, batch: bytes) -> None:
+        """Raise `TopicsError` if a batch exceeds its topic's limit, or what scarce disks have space for."""
+        limit = int(self.topics[topic].settings.get("max.message.bytes", max_batch_bytes(context.level)))
         if len(batch) > limit:
             reason = f"the batch has {len(batch):,} bytes, and the limit of {topic!r} is {limit:,}"
             raise TopicsError(Code.MESSAGE_TOO_LARGE, reason)
+        if (
+            context.table_limit
+            and context.level >= _DISK_LIMIT_LEVEL
+            and sum(self._partition_sizes()) + len(batch) > context.table_limit
+        ):
+            reason = (
+                f"the disks have space for {context.table_limit:,} bytes of records: delete records or topics, or "
+                "enlarge the disks"
+            )
+            raise TopicsError(Code.NOT_ENOUGH_REPLICAS, reason)  # which producers retry in order
+
+    def disk_usage(self) -> tuple[int, int, int, float]:
+        """Return the fields of `DiskUsage`. A command may be running in another thread."""
+        sizes = self._partition_sizes()
+        size = sum(sizes)
+        # Snapshots share full files, but each of up to three copies the last file of every partition.
+        copied = 3 * sum(min(each, FILE_BYTES) for each in sizes)
+        return size, size, size, _MIN_DISK_COPIES + copied / max(1, size)
+
+    def _partition_sizes(self) -> list[int]:
+        return [part.size for topic in list(self.topics.values()) for part in list(topic.partitions.values())]
 
     def read(self, parts: list[Part], max_bytes: int, *, committed: bool) -> list[Read]:
         return run_reads([self._plan_read(part, committed=committed) for part in parts], max_bytes)

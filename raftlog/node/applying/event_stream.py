@@ -21,6 +21,8 @@ BATCH_BYTES = 256 << 10
 """The bytes of events that are written together. Unwritten events are safe: replaying the log emits them again."""
 RECENT_BATCHES = 4
 """The number of batches kept in memory after they are written, for subscribers that keep up."""
+_SCARCE_SHARE = 4
+"""On a nearly full disk, the ring keeps one part in this many of its events."""
 RING_SHARE = 32
 """A batch is at most the ring's size divided by this number, so that a small ring gets small batches."""
 DISK_RETRY_SECONDS = 10.0
@@ -105,6 +107,7 @@ class EventStream:
         self._batch_size = min(BATCH_BYTES, ring.max_bytes // RING_SHARE)
         self._group = group
         self._max_bytes = max_bytes
+        self._max_ring_bytes = ring.max_bytes
         self._on_event = on_event
         self._batches: deque[_StoredBatch] = deque()
         """The closed batches in memory. Each batch starts where the previous batch ends."""
@@ -491,6 +494,10 @@ class EventStream:
         while self._batches and self._batches[0].written and size > RECENT_BATCHES * self._batch_size:
             size -= self._batches[0].size
             self._drop_oldest()
+
+    def save_space(self, is_scarce: bool) -> None:
+        """Keep fewer events on disk while the log and the snapshots need the space."""
+        self._ring.max_bytes = self._max_ring_bytes // (_SCARCE_SHARE if is_scarce else 1)
 
     async def _clear_disk(self, problem: DiskError) -> None:
         """Handle a disk error: delete the events on disk, which may free space for the log, and retry after a delay."""

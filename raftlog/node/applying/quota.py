@@ -5,7 +5,7 @@ from typing import Any
 
 from raftlog.core.ids import GroupId
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.protocols import QuotaUsage
+from raftlog.machine.protocols import DiskUsage, QuotaUsage
 from raftlog.machine.state_kinds import for_other_threads
 from raftlog.node.conditions import Condition, Problem
 from raftlog.node.skipped_checks import SkippedChecks
@@ -37,6 +37,21 @@ class QuotaWatch:
             return None
         self._skipped_checks.clear("quota", self._group)
         return usage if isinstance(usage, QuotaUsage) else None
+
+    def disk_usage(self) -> DiskUsage | None:
+        """Return the state machine's use of the disk, if it observes a limit for that."""
+        machine: Any = self._applier.machine
+        if not hasattr(type(machine), "_report_disk_usage"):
+            return None
+        try:
+            usage = for_other_threads(machine)._report_disk_usage()
+        except Exception as error:  # noqa: BLE001 - a bug in a user's subclass must not stop the node
+            self._skipped_checks.report(
+                "disk_usage", f"measuring it raised {describe_error(error)}", self._group
+            )
+            return None
+        self._skipped_checks.clear("disk_usage", self._group)
+        return None if usage is None else DiskUsage(*usage)
 
     def conditions(self) -> Iterator[Condition]:
         if (usage := self.usage()) is not None and usage.used >= _WARNING_SHARE * usage.limit:

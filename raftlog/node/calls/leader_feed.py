@@ -27,6 +27,7 @@ class LeaderFeed:
         self.view = apply_queue.applier.leader_view
         self.view.seconds_since_failover = self._seconds_since_failover
         self.view.feature_level = lambda: apply_queue.applier.versions.level
+        self.view.size_limit = lambda: apply_queue.applier.gate.table_limit
         self.view.monotonic = lambda: context.clock.monotonic() / 1e6
         self.view.propose_now = context.schedule_run
         self.gate = CommandGate(max_hold / 1e6, max_bytes, self.notify_soon)

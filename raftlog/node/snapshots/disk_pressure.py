@@ -1,8 +1,22 @@
-"""`DiskPressure`: how urgently a group with tables must free space, so that it can always apply the next command."""
+"""`DiskPressure`: how urgently a group must free space, so that it can always apply the next command."""
 
-from typing import Final
+from typing import Final, NamedTuple
 
 _MIN_INTERVAL_BYTES: Final = 1 << 20
+
+
+class LogBudget(NamedTuple):
+    """The space for the log of a node's groups without tables, as `raftlog.server.disk_watch` has measured it."""
+
+    free: int
+    needed: int
+    """The free space that snapshots and deletions need."""
+    is_due: bool
+    """Whether the groups must take snapshots now, if the disk is short of space."""
+    min_interval: int
+    """The bytes of new entries below which a snapshot would free too little."""
+    allowance: int
+    """The bytes of entries that a group may apply until the next measurement, before it waits for a snapshot."""
 
 
 class DiskPressure:
@@ -23,13 +37,17 @@ class DiskPressure:
         self._needed = 0 if free is None else min(3 * self._interval_bytes, 8 * table_bytes)
         self._copied_bytes = 0 if free is None else copied_bytes
 
+    def follow(self, budget: LogBudget) -> None:
+        """Like `update`, for a group without tables."""
+        self._free, self._needed, self._copied_bytes = budget.free, 3 * self._interval_bytes, budget.needed
+
     @property
     def is_short(self) -> bool:
         return self._free < self._needed + self._copied_bytes
 
     @property
     def is_nearly_full(self) -> bool:
-        return self._free < self._needed // 4
+        return self._free < self._needed // 4 + self._copied_bytes // 2
 
     def has_space_for(self, size: int) -> bool:
         """Return whether so many dispensable bytes fit, with a margin for the writes since the last measurement."""

@@ -46,7 +46,7 @@ from raftlog.node.snapshots.builders import (
     snapshot_by_capture,
     snapshot_by_replay,
 )
-from raftlog.node.snapshots.disk_pressure import DiskPressure
+from raftlog.node.snapshots.disk_pressure import DiskPressure, LogBudget
 from raftlog.node.snapshots.retention import Retention, SinceSnapshot
 from raftlog.node.snapshots.row_exports import RowExports
 from raftlog.node.snapshots.second_copies import SecondCopies
@@ -197,6 +197,9 @@ class SnapshotSchedule:
         self._previous_cost: int | None = None
         """While a snapshot is written, that cost at the snapshot before it."""
         self._table_bytes = 0
+        self._budget: LogBudget | None = None
+        """The last budget, which then supplies the pressure in place of the group's tables."""
+        self._bytes_since_budget = 0
         self._is_early = self._has_been_early = False
         """Whether only that cost makes the next snapshot due, and whether that was ever so."""
         self._previous_start: Index = 0
@@ -242,7 +245,8 @@ class SnapshotSchedule:
 
     def count_entry(self, size: int) -> None:
         """Count an applied entry of `size` bytes, and schedule a full run if a snapshot may be due."""
-        if self._since.count(size, self._retention):
+        self._bytes_since_budget += size
+        if self._since.count(size, self._retention) or self._is_over_budget:
             self._context.schedule_full_run()
 
     def disable_replay(self) -> None:
@@ -426,6 +430,8 @@ class SnapshotSchedule:
 
         Only a snapshot frees replaced files. A failed snapshot ends the wait, and so does an export, which takes long.
         """
+        if self._budget is not None:
+            return self._is_over_budget and now >= self._not_before
         if not self.pressure.is_short or now < self._not_before:
             return False
         if self._previous_cost is not None:
@@ -449,7 +455,7 @@ class SnapshotSchedule:
             return True
         if self._busy or now < self._not_before:
             return False
-        if self._has_leftovers or (self._requested and self._beyond_newest):
+        if self._has_leftovers or self._is_over_budget or (self._requested and self._beyond_newest):
             return True
         if self._applier.dropped_bytes - self._dropped[0] >= self._retention.bytes:
             return now >= self._cooldown_until
@@ -604,7 +610,7 @@ class SnapshotSchedule:
             self._group,
             self._machine,
             point,
-            urgent=self._since.overdue(self._retention, _URGENT_FACTOR),
+            urgent=self._since.overdue(self._retention, _URGENT_FACTOR) or self.pressure.is_short,
             overtaken=self._overtaken,
         )
 
@@ -769,6 +775,8 @@ class SnapshotSchedule:
         return max(self._table_bytes, 0 if newest is None else newest.size)
 
     def _measure_pressure(self) -> None:
+        if self._budget is not None:
+            return
         size = sum(size for _, size in access_to(self._applier.machine).table_sizes().values())
         # A state that is being rebuilt will need the space of the state before it.
         is_rebuilt = self._applier.applied.index < self._raft.state.applied
@@ -783,6 +791,34 @@ class SnapshotSchedule:
         if self.pressure.is_short:
             await self.compact()
             self._context.schedule_full_run()
+
+    def follow_budget(self, budget: LogBudget | None) -> None:
+        """Like `follow_free_space`, for a group without tables. None means that no state on the node has a limit."""
+        if budget is None and self._budget is None:
+            return
+        self._budget, self._bytes_since_budget = budget, 0
+        if self._events is not None:
+            self._events.save_space(budget is not None and budget.free < 2 * self._retention.event_bytes)
+        if budget is None:
+            self._measure_pressure()
+            return
+        self.pressure.follow(budget)
+        if not self.pressure.is_short:
+            return
+        self._context.schedule_full_run()  # applying may have waited
+        if budget.is_due and not self._busy:
+            self.request()
+        elif len(self._context.wal.snapshots.all(self._group)) > self._keep_count and not self._has_leftovers:
+            self._context.start_background(self.compact())
+
+    @property
+    def _is_over_budget(self) -> bool:
+        """Whether further entries could use the space of the snapshot that is being written, or is worth taking."""
+        return (
+            (budget := self._budget) is not None
+            and self._bytes_since_budget >= budget.allowance
+            and (self.is_writing or (self._since.size >= budget.min_interval and self._beyond_newest))
+        )
 
     @property
     def _is_too_full(self) -> bool:

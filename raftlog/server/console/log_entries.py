@@ -103,9 +103,9 @@ def _no_op_rows(entry: Entry, previous: Entry | None) -> Iterator[dict[str, obje
         yield {"text": printable(f"code is deployed: {switch.code}")}
     elif (limit := table_limit_in(entry)) is not None:
         yield {
-            "text": f"scarce disk space limits tables to {format_size(limit)}"
+            "text": f"scarce disk space limits the state to {format_size(limit)}"
             if limit
-            else "tables may grow again"
+            else "the state may grow again"
         }
     elif not is_empty:
         yield {"text": "the nodes compare their states", "internal": True}

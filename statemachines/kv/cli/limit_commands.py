@@ -44,6 +44,7 @@ def quota(raftlog: Invocation, size: int | None, remove: bool) -> None:
 
     A new store has a quota of 16 GiB. As it grows, the nodes lower that default to a quarter of the smallest node's
     memory, shared by all stores and shards on that node. They never raise a quota, or change one that you have set.
+    Whatever its quota, the store also stops growing at about a third of the disk, until the disk is enlarged.
     """
     if size is not None and remove:
         raise click.UsageError("give SIZE or --remove, not both")

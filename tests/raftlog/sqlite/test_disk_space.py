@@ -67,8 +67,9 @@ def client(tmp_path):
     return client
 
 
-def dry_run(machine, *call):
+def dry_run(machine, *call, limit=0):
     view = LeaderView()
+    view.size_limit = lambda: limit
     view.feature_level = lambda: 10
     machine.attach_leader_view(view)
     request = view.dry_run_of(encode_call(*call))
@@ -110,6 +111,31 @@ def test_a_write_is_rejected_only_while_it_does_not_fit(client, leave, name):
 def test_plenty_of_space_needs_no_dry_run(client, leave):
     leave(3000)
     assert dry_run(client.machine, *execute(UPDATE)) is None
+
+
+def test_at_the_limit_only_growth_of_the_file_is_rejected(client, leave):
+    leave(3000)
+    machine, insert = client.machine, execute("insert into t (extra) values (zeroblob(1000000))")
+    limit = machine._report_disk_usage().size
+    assert b"delete rows, or enlarge the disks" in dry_run(machine, *insert, limit=limit).body
+    for name in "drop", "cascade":
+        assert not dry_run(machine, *WRITES[name], limit=limit // 2).body
+    machine.apply(encode_call(*execute("delete from t")), context := Context(index=100))
+    assert not dry_run(machine, *insert, limit=limit // 2).body
+    context.table_limit = limit
+    machine.apply(encode_call(*execute("delete from parent")), context)
+    usage = machine._report_disk_usage()
+    assert (usage.size, usage.used < limit // 10) == (limit, True)
+
+
+def test_under_a_limit_a_deletion_leaves_no_large_wal(client, leave):
+    leave(3000)
+    assert not dry_run(client.machine, *WRITES["drop"], limit=1).body
+    context = Context(index=100)
+    context.table_limit = 1
+    client.machine.apply(encode_call(*WRITES["drop"]), context)
+    usage = client.machine._report_disk_usage()
+    assert usage.file_bytes == usage.size
 
 
 def test_concurrent_writes_must_fit_together(client, leave):

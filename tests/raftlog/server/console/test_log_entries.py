@@ -34,8 +34,8 @@ def test_only_the_first_entry_of_a_term_is_an_election():
     assert [row["text"] for row in rows] == [
         "a leader begins term 1",
         *["the nodes compare their states"] * 3,
-        "scarce disk space limits tables to 1.0 MiB",
-        "tables may grow again",
+        "scarce disk space limits the state to 1.0 MiB",
+        "the state may grow again",
         "code is deployed: shop:Shop (1f2e)",
         "a leader begins term 2",
         "a leader begins term 4",
