@@ -27,7 +27,7 @@ endif
 
 venv: $(STAMP) ## set up .venv with the development tools (PYTHON=python3.15 names the interpreter)
 
-$(STAMP) $(RUNTIME_STAMP): pyproject.toml raftlog/__init__.py tests/tooling/environment.py
+$(STAMP) $(RUNTIME_STAMP): pyproject.toml raftlog/util/version.py tests/tooling/environment.py
 	@command -v $(PYTHON) >/dev/null || { \
 	  echo "There is no '$(PYTHON)' here: install Python 3.15 or newer, or name yours with PYTHON=..." >&2; exit 1; }
 	@$(PYTHON) tests/tooling/environment.py $(if $(filter $(RUNTIME_STAMP),$@),--runtime)

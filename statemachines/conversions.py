@@ -6,7 +6,8 @@ from typing import Annotated, Any, Concatenate, Final, TypeAlias, TypeVar, cast
 
 import msgspec
 
-from raftlog import Context, Method, to_seconds
+from raftlog import Context, Method
+from raftlog.extend import to_seconds
 
 R = TypeVar("R")
 

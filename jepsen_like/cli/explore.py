@@ -26,8 +26,8 @@ from jepsen_like.sim.explore.search import (
 from jepsen_like.sim.invariants.catalog import with_meaning
 from jepsen_like.util.console import print_json, stderr_console, stdout_console
 from jepsen_like.util.exit_codes import Exit
-from raftlog import NotText, decode_text
 from raftlog.cli.parameters import Seconds
+from raftlog.extend import NotText, decode_text
 
 _PROGRESS_INTERVAL: Final = 2.0
 """Seconds between two lines of progress."""

@@ -13,8 +13,9 @@ from jepsen_like.faults import ExpireSessions, FixtureFault, LoseRequest, LoseRe
 from jepsen_like.faults.text import short_fault_text
 from jepsen_like.injection.timeline import Timeline, TimelineEvent
 from jepsen_like.util.suggestions import did_you_mean
-from raftlog import CallUnknown, Client, decode_result, encode_call
+from raftlog import CallUnknown, Client, encode_call
 from raftlog.core.ids import GroupId
+from raftlog.extend import decode_result
 from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.state_machine import SESSIONS
 

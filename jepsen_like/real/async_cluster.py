@@ -10,7 +10,8 @@ from jepsen_like.injection.targets import named_nodes
 from jepsen_like.injection.timeline import Timeline
 from jepsen_like.real.handles import ActiveFault, Application, Chaos, Endpoints, Handles
 from jepsen_like.real.raft_cluster import Given, RaftCluster
-from raftlog import Client, Duration
+from raftlog import Client
+from raftlog.extend import Duration
 from raftlog.machine.shard_key import ShardKey
 
 

@@ -20,7 +20,8 @@ from jepsen_like.real.faults.controller import FaultController, Injection
 from jepsen_like.real.nodes.cluster import ProcessCluster
 from jepsen_like.real.system import HostFailed
 from jepsen_like.util.seed_options import number_from_environment, rerun_command
-from raftlog import BlockingClient, Duration, TlsFiles, to_seconds
+from raftlog import BlockingClient, TlsFiles
+from raftlog.extend import Duration, to_seconds
 from raftlog.server import load_machine
 
 T = TypeVar("T")

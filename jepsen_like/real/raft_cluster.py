@@ -43,11 +43,12 @@ from jepsen_like.real.state_check import compare_states
 from jepsen_like.real.system import ErrorWithLogs, HostFailed
 from jepsen_like.util.coverage_support import measuring_nodes
 from jepsen_like.util.suggestions import check_option_names, did_you_mean
-from raftlog import Duration, StateMachine
+from raftlog import StateMachine
 from raftlog.admin.group_view import group_views
 from raftlog.admin.handlers import known_handlers
 from raftlog.checks.debugging import show_output
 from raftlog.core.group_list import MAX_SHARDS
+from raftlog.extend import Duration
 from raftlog.machine.naming import MachineFlag, default_name, why_invalid_name, why_not_importable
 from raftlog.machine.shard_key import ShardKey
 from raftlog.machine.sharding import why_not_shardable

@@ -12,12 +12,12 @@ import msgspec
 from jepsen_like.check import History
 from jepsen_like.check.values import frozen
 from jepsen_like.sim.node.clients.callers import Caller
-from raftlog import Duration, to_seconds
 from raftlog.checks.diagnosis.failure_trace import SeenCall
 from raftlog.checks.formatting import short_repr
 from raftlog.client import Client
 from raftlog.client.methods import Calls
 from raftlog.client.query_watch import QueryWatch
+from raftlog.extend import Duration, to_seconds
 from raftlog.machine.call_errors import CallFailed, CallUnknown
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method, QueryMethod, QueryWithErrors

@@ -25,10 +25,10 @@ from jepsen_like.user.simulation import UserSimulation
 from jepsen_like.user.user_code import check_split
 from jepsen_like.user.user_workload import UserWorkload, machines_of
 from jepsen_like.util.suggestions import did_you_mean
-from raftlog import Duration, to_seconds
 from raftlog.client import Client
 from raftlog.core.ids import GroupId, Micros
 from raftlog.core.settings import MAX_VOTE_SPAN
+from raftlog.extend import Duration, to_seconds
 from raftlog.machine.state_kinds import unwrapped_class
 
 

@@ -25,10 +25,10 @@ from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
 from jepsen_like.user.application_links import ApplicationLinks
 from jepsen_like.user.user_workload import UserWorkload
-from raftlog import Duration, to_seconds
 from raftlog.admin.redundancy import NoSuchNode, wait_for_verdict
 from raftlog.core.deployment import Stage
 from raftlog.core.ids import Micros
+from raftlog.extend import Duration, to_seconds
 from raftlog.machine.naming import MachineFlag
 from raftlog.server import load_machine
 

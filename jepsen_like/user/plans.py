@@ -21,10 +21,10 @@ from jepsen_like.sim.swarm import FAULT_KINDS, LATER_KINDS, base_kind, draw_faul
 from jepsen_like.sim.swarm.plans import generate_cluster_plan
 from jepsen_like.sim.verdict import Run
 from jepsen_like.util.suggestions import did_you_mean
-from raftlog import Duration, to_seconds
 from raftlog.core.ids import Micros
 from raftlog.core.placement import DEFAULT_REPLICAS
 from raftlog.core.settings import Settings
+from raftlog.extend import Duration, to_seconds
 
 Faults: TypeAlias = Sequence[str] | Sequence[AnyFault] | None
 """The `faults` argument of `simulate`: names of fault kinds, fault values with start times, or None for all kinds."""

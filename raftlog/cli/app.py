@@ -12,13 +12,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from raftlog import __version__
 from raftlog.cli.exit_codes import CommandFailed, Exit, exit_code_of
 from raftlog.cli.plugins import _BUNDLED_PLUGINS, plugin_command, plugins
 from raftlog.cli.plugins import ENTRY_POINT_GROUP as ENTRY_POINT_GROUP
 from raftlog.util import hash_seed
 from raftlog.util.process_exit import exit_despite_threads
 from raftlog.util.text import printable
+from raftlog.util.version import __version__
 
 # `--help` and `--version` must not wait for asyncio and the client, so the functions below import what they need.
 if TYPE_CHECKING:

@@ -161,7 +161,7 @@ class Calls:
 
         On `CallFailed` and `CallUnknown`, `refusal` holds the reason, and `timed_out` says whether the deadline
         passed. These errors can be pickled. If your own exceptions define `__init__` and must cross processes too,
-        derive them from `raftlog.Portable`.
+        derive them from `raftlog.extend.Portable`.
 
         Example:
             total = await client.call(Counter.add, 3)

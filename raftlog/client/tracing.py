@@ -91,7 +91,7 @@ class CallSpan:
 def _start(method: Call | None, count: int) -> "Span":
     from opentelemetry.trace import SpanKind, get_tracer
 
-    from raftlog import __version__
+    from raftlog.util.version import __version__
 
     name = "raftlog call" if method is None else method.where
     attributes: dict[str, str | int] = {"rpc.system.name": "raftlog", "rpc.method": name}

@@ -4,7 +4,7 @@ A class implements a protocol by defining all of its members. Inheriting from th
 type checker report missing members.
 
 `statemachines.topics` is a complete example. It also shows how to move slow work that no result depends on to another
-process, with `raftlog.Worker` and `raftlog.ParentProcess`.
+process, with `raftlog.extend.Worker` and `raftlog.extend.ParentProcess`.
 """
 
 from collections.abc import Callable, Iterable, Iterator

@@ -8,7 +8,6 @@ from pathlib import Path
 
 import msgspec
 
-from raftlog import __version__
 from raftlog.admin.snapshots import STILL_EXPORTING
 from raftlog.admin.values import (
     ArchiveReport,
@@ -37,6 +36,7 @@ from raftlog.storage.snapshots.manifest import Manifest, encode_manifest
 from raftlog.transport.client.consistency import Level
 from raftlog.upgrade.source_store import StoredClass, find_stored_code, read_stored_sources
 from raftlog.util.event_loop import future_of_callback
+from raftlog.util.version import __version__
 
 _EXPORT_POLLS = 8
 _EXPORT_POLL_SECONDS = 0.05

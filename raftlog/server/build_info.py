@@ -18,9 +18,9 @@ from pathlib import Path
 import msgspec
 import xxhash
 
-from raftlog import __version__
 from raftlog.machine.code.dependencies import inputs, libraries
 from raftlog.util.stray_files import is_stray
+from raftlog.util.version import __version__
 
 _PACKAGE = Path(__file__).parents[1]
 _UNKNOWN = "unknown"

@@ -11,7 +11,6 @@ from functools import partial
 
 from aiohttp import web
 
-from raftlog import __version__
 from raftlog.admin.redundancy import NoSuchNode, Redundancy
 from raftlog.admin.status import FIGURES, node_values
 from raftlog.client import Client
@@ -46,6 +45,7 @@ from raftlog.server.services.gateway import OwnNodeDialer
 from raftlog.server.status import NodeStatus, status_reply
 from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.transport.client.local_link import LocalDialer, ShortcutDialer
+from raftlog.util.version import __version__
 
 
 class HttpApp:

@@ -6,7 +6,6 @@ from itertools import chain
 
 import msgspec
 
-from raftlog import __version__
 from raftlog.admin.codec import snapshot_message, versions_message
 from raftlog.admin.record_groups import RECORD_GROUPS, RecordGroupStatus
 from raftlog.admin.values import ArchiveStatus, SplitStatus, StartProgress, TableStatus, TakenSnapshot
@@ -31,6 +30,7 @@ from raftlog.storage.directory.restored import Restored
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.peer.handshake import NO_CLUSTER
 from raftlog.transport.struct_codec import StructCodec
+from raftlog.util.version import __version__
 
 
 class DirectLinks(msgspec.Struct, frozen=True):

@@ -4,6 +4,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from importlib import import_module
+from types import ModuleType
 
 
 def lazy_getattr(package: str, homes: Mapping[str, str]) -> Callable[[str], object]:
@@ -33,3 +34,10 @@ def hide_package(package: str) -> Iterator[None]:
         yield
     finally:
         del sys.modules[package]
+
+
+def exported_names(namespace: Mapping[str, object]) -> list[str]:
+    """Return the `__all__` of a module that only imports its public names, without resolving lazy imports."""
+    return sorted(
+        name for name, value in namespace.items() if name[0] != "_" and type(value) is not ModuleType
+    )

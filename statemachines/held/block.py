@@ -16,7 +16,8 @@ from dataclasses import replace
 from types import CodeType, FrameType, TracebackType
 from weakref import WeakValueDictionary
 
-from raftlog import BlockingCalls, Client, Duration, to_seconds
+from raftlog import Client
+from raftlog.extend import BlockingCalls, Duration, to_seconds
 from statemachines.held import blocking_bridge
 from statemachines.held.acquisition import LockRequest
 from statemachines.held.blocking_bridge import Blocking

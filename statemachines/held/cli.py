@@ -9,7 +9,8 @@ from typing import NoReturn
 
 import click
 
-from raftlog import BlockingClient, CallError, Invocation, Seconds, printable
+from raftlog import BlockingClient, CallError, Invocation
+from raftlog.extend import Seconds, printable
 from statemachines.held.acquisition import LockRequest
 from statemachines.held.block import TTL, held
 from statemachines.held.command_runner import CommandOutcome, run_command, signal_handlers

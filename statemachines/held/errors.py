@@ -1,6 +1,7 @@
 """The exceptions that `held` raises, and the test for which call errors are worth retrying."""
 
-from raftlog import CallError, CallUnknown, Portable, SessionLost
+from raftlog import CallError, CallUnknown, SessionLost
+from raftlog.extend import Portable
 
 
 class LockBusy(Portable, TimeoutError):

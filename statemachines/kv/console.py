@@ -6,7 +6,8 @@ from datetime import datetime
 from itertools import pairwise
 from typing import Any
 
-from raftlog import CallFailed, ConsolePage, MachineError, Method, has_shard_tag
+from raftlog import CallFailed, ConsolePage, MachineError, Method
+from raftlog.extend import has_shard_tag
 from statemachines.kv import MAX_TTL, Entry, IfVersion, KeyValue, Mismatch, NoHistory, NotKept, Put
 from statemachines.kv.moments import parse_moment
 from statemachines.kv.previews import digest_keys, digest_rollback

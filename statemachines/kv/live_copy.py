@@ -20,18 +20,8 @@ from contextlib import suppress
 from types import MappingProxyType
 from typing import Any, NamedTuple, Self
 
-from raftlog import (
-    BlockingClient,
-    CallError,
-    CallForbidden,
-    Client,
-    Compacted,
-    Duration,
-    Level,
-    Position,
-    has_shard_tag,
-    to_seconds,
-)
+from raftlog import BlockingClient, CallError, CallForbidden, Client, Compacted, Level, Position
+from raftlog.extend import Duration, has_shard_tag, to_seconds
 from statemachines.kv import BulkDeleted, Changed, KeyValue, watch
 from statemachines.kv.follower import load_items
 from statemachines.kv.version_ranges import is_outside_range

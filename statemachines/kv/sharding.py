@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NoReturn
 
-from raftlog import NotShardable, has_shard_tag
+from raftlog.extend import NotShardable, has_shard_tag
 from statemachines.kv.values import (
     PAGE_BYTES,
     Condition,

@@ -9,19 +9,8 @@ from typing import Any, ClassVar
 import msgspec
 from sortedcontainers import SortedList
 
-from raftlog import (
-    ANY_SHARD,
-    Context,
-    LogClock,
-    Machine,
-    Method,
-    NotDivisible,
-    Owns,
-    QuotaUsage,
-    Undo,
-    command,
-    query,
-)
+from raftlog import ANY_SHARD, Context, Machine, Method, NotDivisible, Owns, Undo, command, query
+from raftlog.extend import LogClock, QuotaUsage
 from statemachines.conversions import LogTime, Milliseconds, converting
 from statemachines.kv import arguments
 from statemachines.kv.events import BulkDeleted, Changed

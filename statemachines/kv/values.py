@@ -6,8 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Literal, TypeAlias
 
 import msgspec
 
-import raftlog
-from raftlog import MachineError
+from raftlog import MachineError, extend
 from statemachines.conversions import IN_MILLISECONDS, LogTime, Milliseconds
 from statemachines.kv.readable import ReadableOrAbsent, ReadableValue
 from statemachines.kv.version_ranges import FOREIGN_VERSION, may_be_in_range
@@ -103,8 +102,8 @@ class QuotaExceeded(MachineError):
 
     def __str__(self) -> str:
         return (
-            f"the store has {raftlog.format_size(self.used)}, and this write would exceed its quota of "
-            f"{raftlog.format_size(self.quota)}: delete keys, or raise the quota with `raftlog kv quota SIZE`. "
+            f"the store has {extend.format_size(self.used)}, and this write would exceed its quota of "
+            f"{extend.format_size(self.quota)}: delete keys, or raise the quota with `raftlog kv quota SIZE`. "
             "If that command shows a larger quota, enlarge the disks"
         )
 

@@ -18,14 +18,13 @@ from raftlog import (
     CallFailed,
     Client,
     Compacted,
-    Duration,
     HistoryChanged,
     Level,
     Now,
     Position,
     Subscription,
-    has_shard_tag,
 )
+from raftlog.extend import Duration, has_shard_tag
 from statemachines.kv import BulkDeleted, Change, Changed, ChangePage, Item, KeyValue
 from statemachines.kv.follower import Follower, as_changes, load_items
 from statemachines.kv.follower import InitialScan as InitialScan

@@ -8,7 +8,8 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 
-from raftlog import AnswerLater, Database, SqlStatement
+from raftlog import Database
+from raftlog.extend import AnswerLater, SqlStatement
 from statemachines.sql.links.columns import unique_keys
 from statemachines.sql.links.replaced_tables import note_removal
 from statemachines.sql.links.sources import add_source_triggers, recorded_sources, request_snapshot

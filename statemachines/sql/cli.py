@@ -19,19 +19,8 @@ from typing import Any, BinaryIO, cast
 import click
 from rich.cells import cell_len
 
-from raftlog import (
-    BadCommand,
-    BlockingCalls,
-    BlockingClient,
-    CallError,
-    CallForbidden,
-    Invocation,
-    Level,
-    NotText,
-    SqlScript,
-    SqlStatement,
-    printable,
-)
+from raftlog import BadCommand, BlockingClient, CallError, CallForbidden, Invocation, Level
+from raftlog.extend import BlockingCalls, NotText, SqlScript, SqlStatement, printable
 from statemachines.cli_arguments import TextCommand, level_option
 from statemachines.sql import Blob, Rows, Sql, SqlError, Statement, Value
 from statemachines.sql.csv_import.importer import CannotImport, import_csv

@@ -10,7 +10,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
-from raftlog import AnswerLater, Database, LeaderView, QueuedCommands
+from raftlog import Database
+from raftlog.extend import AnswerLater, LeaderView, QueuedCommands
 from statemachines.sql.transaction_steps import Step, StepRunner, Transaction
 
 MAX_EXECUTIONS = 500

@@ -5,7 +5,8 @@ import time
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from raftlog import ConsolePage, SqlMachine, SqlScript, SqlStatement
+from raftlog import ConsolePage, SqlMachine
+from raftlog.extend import SqlScript, SqlStatement
 from statemachines.sql.errors import Writes
 from statemachines.sql.machine import Rows, Sql, Statement
 from statemachines.sql.subscribers import INTERNAL_TABLES

@@ -6,7 +6,7 @@ The standard `csv` module is not used, because it writes NULL and an empty text 
 import sys
 from collections.abc import Sequence
 
-from raftlog import printable
+from raftlog.extend import printable
 from statemachines.sql import Rows, Value
 from statemachines.sql.csv_import.notation import cell_of, needs_apostrophe
 

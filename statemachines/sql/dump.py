@@ -10,7 +10,8 @@ from contextlib import closing
 from itertools import chain, count, pairwise
 from typing import NamedTuple
 
-from raftlog import Database, SqlScript, SqlStatement, decode_text
+from raftlog import Database
+from raftlog.extend import SqlScript, SqlStatement, decode_text
 from statemachines.sql import quoted
 from statemachines.sql.subscribers import INTERNAL_TABLES
 

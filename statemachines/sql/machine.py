@@ -19,18 +19,8 @@ from typing import Any, ClassVar, cast
 import msgspec
 import xxhash
 
-from raftlog import (
-    AnswerBeside,
-    Context,
-    Database,
-    Kind,
-    LeaderView,
-    Machine,
-    NotReplicable,
-    Result,
-    command,
-    query,
-)
+from raftlog import Context, Database, Kind, Machine, NotReplicable, Result, command, query
+from raftlog.extend import AnswerBeside, LeaderView
 from statemachines.sql.cdc import FollowedTables
 from statemachines.sql.errors import Locked, NotLeading, Outdated, SqlError, StepsNeeded, Writes
 from statemachines.sql.link_commands import LinkedTables

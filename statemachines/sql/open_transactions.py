@@ -31,16 +31,13 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from raftlog import (
+from raftlog import Database, Kind, NotReplicable, Result
+from raftlog.extend import (
     AnswerBeside,
-    Database,
-    Kind,
     LeaderView,
     NeedsThread,
-    NotReplicable,
     QueryCaller,
     QueuedCommands,
-    Result,
     SqlStatement,
     TooMuchTemporaryData,
 )

@@ -41,16 +41,8 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from raftlog import (
-    FrontEndNode,
-    HttpRefused,
-    Level,
-    NotText,
-    SqlScript,
-    SqlStatement,
-    decode_text,
-    parse_duration,
-)
+from raftlog import FrontEndNode, HttpRefused, Level, parse_duration
+from raftlog.extend import NotText, SqlScript, SqlStatement, decode_text
 from statemachines.sql import Blob, Rows, Sql, SqlError, Statement, Value
 from statemachines.sql.dump import dump_file, read_script, rewrite_virtual_tables
 from statemachines.sql.transaction_steps import parse_foreign_keys

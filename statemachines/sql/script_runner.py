@@ -12,7 +12,8 @@ from itertools import takewhile
 
 import msgspec
 
-from raftlog import BlockingCalls, Database, SqlScript, SqlStatement
+from raftlog import Database
+from raftlog.extend import BlockingCalls, SqlScript, SqlStatement
 from statemachines.sql import Rows, Sql, SqlError, Statement
 from statemachines.sql.dump import CannotDump, rewrite_virtual_tables, verb_and_table
 from statemachines.sql.errors import HEADER_PRAGMA_REJECTED

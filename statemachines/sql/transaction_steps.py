@@ -15,7 +15,8 @@ from typing import Final, Literal, NamedTuple, Self
 import msgspec
 import xxhash
 
-from raftlog import Database, NotReplicable, SqlStatement
+from raftlog import Database, NotReplicable
+from raftlog.extend import SqlStatement
 from statemachines.sql.values import MOST_BYTES, Value, from_sqlite, quoted, row_bytes, to_sqlite
 
 _OPTIONS_LEVEL = 7

@@ -12,7 +12,7 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from raftlog import AnswerLater, LeaderView, QueryCaller
+from raftlog.extend import AnswerLater, LeaderView, QueryCaller
 from statemachines.sql.errors import LOCKED, Locked, NotLeading, Outdated
 from statemachines.sql.transaction_steps import Step, StepOptions, Transaction
 from statemachines.sql.write_lock import WriteLock

@@ -8,7 +8,8 @@ import re
 from collections.abc import Iterable
 from functools import lru_cache
 
-from raftlog import Database, SqlStatement
+from raftlog import Database
+from raftlog.extend import SqlStatement
 
 _SELECT, _UPDATE, _FROM = (re.compile(word) for word in (rb"select\b", rb"update\b", rb"\bfrom\b"))
 _CREATE, _INDEX = re.compile(rb"create\b"), re.compile(rb"index\b")

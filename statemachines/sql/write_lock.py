@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from raftlog import AnswerLater, QueryCaller
+from raftlog.extend import AnswerLater, QueryCaller
 from statemachines.sql.errors import Locked, Outdated
 
 MAX_IDLE_SECONDS = 5

@@ -13,7 +13,8 @@ from functools import cache, partial
 from pathlib import Path
 from queue import SimpleQueue
 
-from raftlog import LocalFailure, SharedFile
+from raftlog import SharedFile
+from raftlog.extend import LocalFailure
 
 FILE_BYTES = 8 << 20
 """The size of a full file. Files are split by position alone, so they are identical on all nodes."""

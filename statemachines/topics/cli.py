@@ -13,7 +13,8 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from raftlog import BlockingClient, CallError, Invocation, format_duration, format_size, printable
+from raftlog import BlockingClient, CallError, Invocation
+from raftlog.extend import format_duration, format_size, printable
 from statemachines.cli_arguments import table_lines
 from statemachines.topics.errors import TopicsError
 from statemachines.topics.links.cli import fill, follow, list_links, unlink

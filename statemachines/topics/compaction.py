@@ -22,7 +22,7 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import NamedTuple
 
-from raftlog import LocalFailure, ParentProcess, Worker, WorkerEnded
+from raftlog.extend import LocalFailure, ParentProcess, Worker, WorkerEnded
 from statemachines.topics.batch import HEADER_BYTES, Batch, with_records
 from statemachines.topics.compression import NoCodec, Unreadable, compress, decompress
 from statemachines.topics.isolation import AbortedBatches, aborted_within

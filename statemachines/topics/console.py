@@ -5,7 +5,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any
 
-from raftlog import ConsolePage, RecordGroupStatus
+from raftlog import ConsolePage
+from raftlog.extend import RecordGroupStatus
 from statemachines.topics.compression import NoCodec
 from statemachines.topics.console_offsets import reset_page
 from statemachines.topics.console_partitions import (

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from raftlog import AttachedMatch
+from raftlog.extend import AttachedMatch
 from statemachines.topics.consumer_groups import Group
 from statemachines.topics.instructions import Ends, Marker
 from statemachines.topics.outboxes import Outbox

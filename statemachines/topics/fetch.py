@@ -8,7 +8,8 @@ from typing import NamedTuple, Self
 
 import msgspec
 
-from raftlog import AnswerBeside, Kind, Result
+from raftlog import Kind, Result
+from raftlog.extend import AnswerBeside
 from statemachines.topics.errors import Code
 from statemachines.topics.isolation import Aborted, aborted_within
 from statemachines.topics.messages import Part, Read

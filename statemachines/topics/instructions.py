@@ -8,7 +8,7 @@ from typing import NewType, TypeAlias
 
 import msgspec
 
-from raftlog import CheckpointAt
+from raftlog.extend import CheckpointAt
 
 Log = NewType("Log", int)
 """The number of a replicated log: 0 for the home, and from 1 on for record groups. Each log has its own leader."""

@@ -15,7 +15,8 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from raftlog import AttachedMatch, CheckpointAt, Context, LogClock, Machine, SharedFile, command, query
+from raftlog import Context, Machine, SharedFile, command, query
+from raftlog.extend import AttachedMatch, CheckpointAt, LogClock
 from statemachines.conversions import Timestamp
 from statemachines.topics import snapshot
 from statemachines.topics.append_buffer import RecordFolder

@@ -9,7 +9,7 @@ from operator import attrgetter
 
 import msgspec
 
-from raftlog import CheckpointAt
+from raftlog.extend import CheckpointAt
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.instructions import (
     Admit,

@@ -5,7 +5,8 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Any, ClassVar
 
-from raftlog import CheckpointAt, Context, LogClock, Machine, SharedFile, command, query
+from raftlog import Context, Machine, SharedFile, command, query
+from raftlog.extend import CheckpointAt, LogClock
 from statemachines.conversions import Timestamp
 from statemachines.topics import snapshot
 from statemachines.topics.append_buffer import RecordFolder

@@ -6,7 +6,8 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
-from raftlog import LocalFailure, SharedFile
+from raftlog import SharedFile
+from raftlog.extend import LocalFailure
 from statemachines.topics.append_buffer import AppendBuffer, RecordFolder, file_start
 from statemachines.topics.batch import HEADER_BYTES, Batch, batches, encode_padding
 from statemachines.topics.compression import NoCodec, Unreadable

@@ -4,7 +4,8 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from operator import itemgetter
 
-from raftlog import Context, LogClock
+from raftlog import Context
+from raftlog.extend import LogClock
 from statemachines.topics import snapshot
 from statemachines.topics.append_buffer import FILE_BYTES, RecordFolder
 from statemachines.topics.compaction import CompactionProcess

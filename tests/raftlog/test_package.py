@@ -7,6 +7,7 @@ import sys
 import pytest
 
 import raftlog
+from raftlog import extend
 from raftlog.cli.exit_codes import Exit
 from raftlog.node.membership.removal import EXIT_CODE
 from tests.support import ROOT
@@ -27,7 +28,7 @@ def modules_after(statement: str) -> set[str]:
             "from raftlog import Machine, command",
             "grpc uvloop google raftlog.client socket importlib.abc",
         ),
-        ("import raftlog; raftlog.client.Client, raftlog.BlockingClient", "grpc raftlog.storage"),
+        ("import raftlog; raftlog.Client, raftlog.BlockingClient", "grpc raftlog.storage"),
         (
             "import raftlog.cli.app, statemachines.kv.cli",
             "rich raftlog.storage raftlog.node raftlog.admin raftlog.admin importlib.metadata",
@@ -45,13 +46,12 @@ def test_only_what_is_used_is_imported(statement: str, needless: str) -> None:
 
 
 def test_every_public_name_is_there() -> None:
-    assert [name for name in raftlog.__all__ if name not in dir(raftlog) or not hasattr(raftlog, name)] == []
+    for module in (raftlog, extend):
+        assert [name for name in module.__all__ if name not in dir(module) or not hasattr(module, name)] == []
+    assert "Machine" in raftlog.__all__
+    assert len(raftlog.__all__) <= 80
+    assert not {*raftlog.__all__} & {*extend.__all__}
     assert Exit.REMOVED == EXIT_CODE
-
-
-@pytest.mark.medium
-def test_the_packages_of_a_class_are_attributes_of_the_package() -> None:
-    modules_after("import raftlog; raftlog.machine.calls.encode_call, raftlog.core.ids.Index")
 
 
 @pytest.mark.medium
@@ -59,7 +59,8 @@ def test_a_ready_made_class_with_deferred_tables_behaves_like_any_other() -> Non
     modules_after(
         "from raftlog.machine.typed_machine import defer_ready_made_tables\n"
         "defer_ready_made_tables()\n"
-        "from raftlog import Context, command, decode_result, encode_call\n"
+        "from raftlog import Context, command, encode_call\n"
+        "from raftlog.extend import decode_result\n"
         "from statemachines.kv import KeyValue\n"
         "put = encode_call(KeyValue.put, 'key', b'value')\n"
         "assert 'call' not in vars(KeyValue.get)\n"

@@ -125,7 +125,7 @@ def test_pips_script_shows_whether_the_environment_has_moved(tmp_path, monkeypat
 
 
 def copy_build_files(root):
-    for name in ("Makefile", "pyproject.toml", "raftlog/__init__.py", "tests/tooling/environment.py"):
+    for name in ("Makefile", "pyproject.toml", "raftlog/util/version.py", "tests/tooling/environment.py"):
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(Path(environment.ROOT, name), root / name)
 

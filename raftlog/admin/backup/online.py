@@ -13,7 +13,6 @@ from typing import Protocol
 
 import msgspec
 
-from raftlog import __version__
 from raftlog.admin import Forbidden, GroupStatus, Refused, SnapshotProgress, StatusReply, Unreachable
 from raftlog.admin.backup.checkpoints import (
     CheckpointLate,
@@ -46,6 +45,7 @@ from raftlog.node.results import OLD_FAULT_TEXT
 from raftlog.storage.snapshots import Manifest
 from raftlog.util.clock import Clock
 from raftlog.util.failpoints import INERT, Failpoints
+from raftlog.util.version import __version__
 
 _RETRY_SECONDS = 0.5
 _MAX_BROKEN_TRANSFERS = 10

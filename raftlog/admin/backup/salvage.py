@@ -12,7 +12,6 @@ from pathlib import Path
 
 import msgspec
 
-from raftlog import __version__
 from raftlog.admin.backup.checkpoints import uncut_warnings
 from raftlog.admin.backup.format import Header
 from raftlog.admin.backup.offline_node import OfflineGroup, OfflineNode, initial_log
@@ -40,6 +39,7 @@ from raftlog.upgrade.log_replay import UNCHECKED, DigestsDiffer, LogReplay, OldC
 from raftlog.upgrade.source_store import find_stored_code
 from raftlog.util.clock import Clock
 from raftlog.util.failpoints import INERT, Failpoints
+from raftlog.util.version import __version__
 
 STATE_SUFFIX = ".state"
 _FIRST = EntryId(1, 1)

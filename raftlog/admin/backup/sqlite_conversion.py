@@ -9,7 +9,6 @@ from typing import BinaryIO
 
 import msgspec
 
-from raftlog import __version__
 from raftlog.admin.backup.format import BackupRefused, Header
 from raftlog.admin.backup.reader import BackupReader
 from raftlog.admin.backup.writer import (
@@ -35,6 +34,7 @@ from raftlog.storage.snapshots import Manifest, SnapshotId
 from raftlog.util.clock import Clock
 from raftlog.util.fsync import sync_file
 from raftlog.util.private_files import private_opener
+from raftlog.util.version import __version__
 
 _FIRST = EntryId(1, 1)
 _MAGIC = b"SQLite format 3\0"

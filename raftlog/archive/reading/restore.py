@@ -9,7 +9,6 @@ from typing import Any, NamedTuple
 import msgspec
 import xxhash
 
-from raftlog import __version__
 from raftlog.admin.backup.format import Header
 from raftlog.admin.backup.splits import fit_to_list, has_lost_keys, required_entry, turn_into_child
 from raftlog.admin.backup.writer import BackupWriter, scratch_folder, write_state
@@ -30,6 +29,7 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.server.machine_loader import BadMachine, load_listed_machine
 from raftlog.storage.snapshots import SnapshotId
 from raftlog.upgrade.log_replay import ForeignState
+from raftlog.util.version import __version__
 
 
 class _State(NamedTuple):

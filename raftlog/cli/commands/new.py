@@ -14,11 +14,11 @@ from urllib.request import url2pathname
 
 import click
 
-from raftlog import __version__
 from raftlog.cli.exit_codes import CommandFailed
 from raftlog.cli.invocation import Invocation, json_option
 from raftlog.cli.output import typed_command
 from raftlog.cli.parameters import DIRECTORY
+from raftlog.util.version import __version__
 
 _FILES = {
     "pyproject.toml": "pyproject.toml.in",

@@ -5,11 +5,11 @@ from importlib.metadata import version
 
 import click
 
-from raftlog import __version__
 from raftlog.cli.invocation import Invocation, json_option
 from raftlog.server.build_info import source_digest
 from raftlog.storage.segments.format import FORMAT
 from raftlog.transport.peer.handshake import PROTOCOL_VERSION
+from raftlog.util.version import __version__
 
 
 @click.command("version")

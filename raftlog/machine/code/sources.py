@@ -31,11 +31,10 @@ from weakref import WeakKeyDictionary
 import msgspec
 import xxhash
 
-import raftlog
-from raftlog import __version__
 from raftlog.core.deployment import Code
 from raftlog.machine.code import bytecode
 from raftlog.machine.code.file_hashes import READ_ERRORS, files_below, hash_of_file, resource_at
+from raftlog.util.version import __version__
 
 BUNDLED = ("raftlog", "statemachines", "jepsen_like")
 """The packages that come with a release. They never count as the user's code, not even in a checkout."""
@@ -293,7 +292,7 @@ def is_foreign(name: str) -> bool:
     if not name or spec is None:
         return True
     folder = Path(str(spec.origin)).parents[name.count(".") + (spec.submodule_search_locations is not None)]
-    return folder == Path(raftlog.__file__).parents[1] or (folder / "raftlog" / "__init__.py").exists()
+    return folder == Path(__file__).parents[3] or (folder / "raftlog" / "__init__.py").exists()
 
 
 def _has_foreign_name(name: str) -> bool:

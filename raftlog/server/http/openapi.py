@@ -12,7 +12,6 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from raftlog import __version__
 from raftlog.machine.directory import sole_match
 from raftlog.machine.errors import MachineError
 from raftlog.machine.json_form import Components
@@ -43,6 +42,7 @@ from raftlog.server.services.routing import (
     methods_of,
 )
 from raftlog.util.text import describe_error
+from raftlog.util.version import __version__
 
 _PROBLEM = {
     "type": "object",

@@ -22,7 +22,7 @@ from typing import Annotated, Any, BinaryIO, TypeVar
 
 import msgspec
 
-from raftlog import NotText, Portable, read_lines
+from raftlog.extend import NotText, Portable, read_lines
 from statemachines.kv import MAX_TTL
 
 T = TypeVar("T")

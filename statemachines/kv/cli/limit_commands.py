@@ -8,15 +8,8 @@ from datetime import timedelta
 import click
 import msgspec
 
-from raftlog import (
-    BlockingClient,
-    Invocation,
-    RetentionLimit,
-    Seconds,
-    format_duration,
-    format_size,
-    parse_size,
-)
+from raftlog import BlockingClient, Invocation, parse_size
+from raftlog.extend import RetentionLimit, Seconds, format_duration, format_size
 from statemachines.cli_arguments import ParsedType, milliseconds
 from statemachines.kv import MAX_TTL, HistoryLimits, KeyValue, Usage
 from statemachines.kv.cli.output import keys_text

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from raftlog import printable
+from raftlog.extend import printable
 
 if TYPE_CHECKING:
     from rich.progress import Progress

@@ -8,7 +8,8 @@ from typing import Any, NamedTuple
 
 import click
 
-from raftlog import BlockingCalls, BlockingClient, Invocation, MachineError, has_shard_tag
+from raftlog import BlockingClient, Invocation, MachineError
+from raftlog.extend import BlockingCalls, has_shard_tag
 from statemachines.cli_arguments import KEY, ParsedType, TextCommand
 from statemachines.kv import Change, Difference, KeyValue, Listing, RolledBack, Versioned
 from statemachines.kv.cli.export_file import value_as_json

@@ -21,13 +21,12 @@ from raftlog import (
     Client,
     Compacted,
     Ok,
-    Portable,
     Position,
     SubscriptionRefused,
     encode_call,
-    has_shard_tag,
     shard_of_key,
 )
+from raftlog.extend import Portable, has_shard_tag
 from statemachines.kv import MAX_KEY, BulkDeleted, Entry, Item, KeyValue, Put
 from statemachines.kv.cli.export_file import BadFile, Record
 from statemachines.kv.follower import Follower, KeyEvent, ScanAgain, is_deleted_by

@@ -11,7 +11,8 @@ from typing import Any, BinaryIO, cast
 
 import click
 
-from raftlog import Client, Invocation, Seconds, printable, sync_file
+from raftlog import Client, Invocation
+from raftlog.extend import Seconds, printable, sync_file
 from statemachines.cli_arguments import KEY, TextCommand, milliseconds
 from statemachines.kv import MAX_TTL, KeyValue
 from statemachines.kv.cli.export_file import BadFile, FileReader, Record, consul_lines, own_lines

@@ -17,7 +17,8 @@ import msgspec
 from rich.console import Console
 from rich.progress import Progress
 
-from raftlog import BlockingCalls, CallUnknown, printable
+from raftlog import CallUnknown
+from raftlog.extend import BlockingCalls, printable
 from statemachines.sql import Blob, Sql, SqlError, Statement, Value, quoted
 from statemachines.sql.csv_import.cells import FOOTER_WORDS
 from statemachines.sql.csv_import.columns import CellReader, CellValue, Column

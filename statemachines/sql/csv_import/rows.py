@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from enum import Enum
 from typing import NamedTuple
 
-from raftlog import Portable
+from raftlog.extend import Portable
 
 MAX_ROW_SIZE = 900 << 10
 """The size limit of a row, so that the row fits into one command."""

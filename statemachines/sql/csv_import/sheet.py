@@ -10,7 +10,7 @@ from collections.abc import Container, Iterator, Sequence
 from itertools import chain, count, islice, pairwise
 from typing import BinaryIO
 
-from raftlog import NotText, read_lines
+from raftlog.extend import NotText, read_lines
 from statemachines.sql.csv_import.cells import FOOTER_WORDS, MAX_NUMBER_LENGTH, is_number, kind_of
 from statemachines.sql.csv_import.notation import marked_text, needs_quotes
 from statemachines.sql.csv_import.rows import (

@@ -10,7 +10,7 @@ import re
 import sqlite3
 from functools import lru_cache
 
-from raftlog import SqlStatement
+from raftlog.extend import SqlStatement
 
 _SIGNS = ("+", "-", "~")
 _TIGHTER_OPERATORS = frozenset(

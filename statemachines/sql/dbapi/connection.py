@@ -24,20 +24,8 @@ from weakref import WeakSet
 
 import msgspec
 
-from raftlog import (
-    BlockingCalls,
-    BlockingClient,
-    CallError,
-    CallForbidden,
-    Database,
-    Duration,
-    Level,
-    SqlScript,
-    SqlStatement,
-    TlsFiles,
-    parse_duration,
-    to_seconds,
-)
+from raftlog import BlockingClient, CallError, CallForbidden, Database, Level, TlsFiles, parse_duration
+from raftlog.extend import BlockingCalls, Duration, SqlScript, SqlStatement, to_seconds
 from statemachines.sql.dbapi.case_sensitive_like import replace_like, restore_like
 from statemachines.sql.dbapi.cursor import Convert, Cursor
 from statemachines.sql.dbapi.errors import add_code, to_operational_error

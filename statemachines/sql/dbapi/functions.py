@@ -11,7 +11,8 @@ from functools import cache, partial
 from itertools import pairwise
 from typing import Literal
 
-from raftlog import Database, SqlStatement
+from raftlog import Database
+from raftlog.extend import SqlStatement
 
 Kind = Literal["function", "collation"]
 Name = tuple[Kind, str]

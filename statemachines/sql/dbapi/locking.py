@@ -11,7 +11,8 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from raftlog import BadCommand, BlockingCalls, CallError, CallForbidden, Level
+from raftlog import BadCommand, CallError, CallForbidden, Level
+from raftlog.extend import BlockingCalls
 from statemachines.sql.errors import LOCKED, NotLeading
 from statemachines.sql.machine import Sql
 from statemachines.sql.transaction_steps import StepOptions, Transaction

@@ -7,7 +7,7 @@ from functools import lru_cache
 from itertools import islice
 from typing import Any
 
-from raftlog import SqlStatement
+from raftlog.extend import SqlStatement
 from statemachines.sql.values import Blob, Value
 
 Parameters = list[Value] | dict[str, Value]

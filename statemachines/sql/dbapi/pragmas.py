@@ -8,7 +8,8 @@ from contextlib import closing
 from functools import cache, lru_cache
 from typing import cast
 
-from raftlog import Database, SqlScript
+from raftlog import Database
+from raftlog.extend import SqlScript
 from statemachines.sql.transaction_steps import StepAnswer
 from statemachines.sql.values import Value
 

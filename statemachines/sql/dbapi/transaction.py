@@ -15,16 +15,8 @@ from typing import Literal, NoReturn, TypeVar
 
 import msgspec
 
-from raftlog import (
-    BadCommand,
-    BlockingCalls,
-    CallError,
-    CallFailed,
-    Level,
-    MachineError,
-    Method,
-    SqlStatement,
-)
+from raftlog import BadCommand, CallError, CallFailed, Level, MachineError, Method
+from raftlog.extend import BlockingCalls, SqlStatement
 from statemachines.sql.dbapi.errors import Conflict, raise_failure, to_operational_error
 from statemachines.sql.dbapi.locking import ClientLock
 from statemachines.sql.errors import Outdated, SqlError, StepsNeeded, Writes

@@ -17,16 +17,8 @@ from typing import Any, BinaryIO
 import click
 import msgspec
 
-from raftlog import (
-    BlockingClient,
-    CallFailed,
-    Invocation,
-    NotText,
-    RetentionLimit,
-    Seconds,
-    decode_text,
-    printable,
-)
+from raftlog import BlockingClient, CallFailed, Invocation
+from raftlog.extend import NotText, RetentionLimit, Seconds, decode_text, printable
 from statemachines.cli_arguments import table_lines
 from statemachines.topics.errors import TopicsError
 from statemachines.topics.link_state import KEEP_MS, EventsLink, FillLink, Link, LinkState, TableLink

@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from raftlog import Past
+from raftlog.archive import Past
 from statemachines.sql import Sql
 from statemachines.sql.links.sinks import require_sink
 from statemachines.sql.links.tables import LinkError

@@ -4,7 +4,8 @@ import asyncio
 from collections import Counter, defaultdict, deque
 from contextlib import suppress
 
-from raftlog import CallError, OwnNode, RecordGroupStatus
+from raftlog import CallError, OwnNode
+from raftlog.extend import RecordGroupStatus
 from statemachines.topics.check_reporter import CheckReporter
 from statemachines.topics.instructions import HOME
 from statemachines.topics.machine import Topics

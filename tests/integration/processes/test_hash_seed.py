@@ -9,7 +9,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from raftlog import Archive, ArchiveError, BlockingClient, Client, LocalCluster
+from raftlog import Archive, BlockingClient, Client, LocalCluster
+from raftlog.archive import ArchiveError
 from raftlog.util import hash_seed
 from tests.integration.processes.rota import Rota
 from tests.support import ROOT

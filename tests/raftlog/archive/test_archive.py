@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from raftlog import Archive, ArchiveError, CallFailed, Machine, MachineError, command, query
+from raftlog import Archive, CallFailed, Machine, MachineError, command, query
 from raftlog.admin.backup.reader import check_backup
-from raftlog.archive import ArchiveDamaged, NotArchived, ReplayFailed
+from raftlog.archive import ArchiveDamaged, ArchiveError, NotArchived, ReplayFailed
 from raftlog.archive.files.encryption import Keys, WrongKey, new_key
 from raftlog.core.entry import Command
 from raftlog.machine.calls import encode_call

@@ -8,19 +8,10 @@ from typing import Any, NamedTuple
 import msgspec
 import pytest
 
-from raftlog import (
-    Context,
-    Machine,
-    MachineError,
-    MachineRefused,
-    check_machine,
-    command,
-    decode_result,
-    encode_call,
-    query,
-)
+from raftlog import Context, Machine, MachineError, MachineRefused, check_machine, command, encode_call, query
 from raftlog.core.entry import Command
 from raftlog.core.versions import FILLS_DEFAULTS, LEVEL
+from raftlog.extend import decode_result
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.method import Method
 from raftlog.machine.state_machine import MACHINE

@@ -4,15 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from raftlog import (
-    ComparedInParts,
-    ExplainsCommands,
-    FollowsVersion,
-    KeepsFiles,
-    KeepsTimes,
-    SharesFiles,
-    StateMachine,
-)
+from raftlog import KeepsFiles, SharesFiles, StateMachine
+from raftlog.extend import ComparedInParts, ExplainsCommands, FollowsVersion, KeepsTimes
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.state_parts import digest_of_state, state_parts
 from raftlog.machine.result import Kind, Result

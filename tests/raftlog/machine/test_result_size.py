@@ -2,8 +2,9 @@
 
 import pytest
 
-from raftlog import Kind, Machine, MachineFault, SqlMachine, Table, command, decode_result, encode_call, query
+from raftlog import Kind, Machine, MachineFault, SqlMachine, Table, command, encode_call, query
 from raftlog.core.versions import LEVEL, LIMITS_RESULTS
+from raftlog.extend import decode_result
 from raftlog.machine.result import MAX_RESULT_BYTES
 from tests.support.cluster import client_of, cluster_test, follower_of
 from tests.support.logs import Replica

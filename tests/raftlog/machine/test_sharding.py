@@ -9,7 +9,8 @@ from uuid import UUID
 import pytest
 from msgspec.msgpack import encode
 
-from raftlog import Machine, MachineRefused, NotShardable, command, encode_call, has_shard_tag, shard_of_key
+from raftlog import Machine, MachineRefused, command, encode_call, shard_of_key
+from raftlog.extend import NotShardable, has_shard_tag
 from raftlog.machine.sharding import (
     MalformedCall,
     NoShardKey,

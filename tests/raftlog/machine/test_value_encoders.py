@@ -19,11 +19,11 @@ from raftlog import (
     Table,
     check_machine,
     command,
-    decode_result,
     encode_call,
     query,
 )
 from raftlog.core.versions import KEEPS_VALUES, Versions
+from raftlog.extend import decode_result
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.builtin.idempotency import key_fields
 from raftlog.machine.invalid_defaults import lenient_decoder

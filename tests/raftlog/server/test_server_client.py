@@ -5,10 +5,11 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from raftlog import AnswerLater, CallFailed, Machine, query
+from raftlog import CallFailed, Machine, query
 from raftlog.admin.bootstrap import InitialCluster
 from raftlog.client.cluster_file import reserve_ports
 from raftlog.core.ids import META_GROUP
+from raftlog.extend import AnswerLater
 from raftlog.server import Address, Server
 from statemachines.counter import Counter
 from tests.support.servers import options

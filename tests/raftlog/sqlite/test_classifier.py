@@ -7,7 +7,8 @@ from random import Random
 
 import pytest
 
-from raftlog import Context, Database, SqlStatement
+from raftlog import Context, Database
+from raftlog.extend import SqlStatement
 from raftlog.sqlite import tokenizer
 from statemachines.sql import Sql
 

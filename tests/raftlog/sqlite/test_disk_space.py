@@ -7,19 +7,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftlog import (
-    CallFailed,
-    Context,
-    Kind,
-    LeaderView,
-    Level,
-    LocalFailure,
-    SqlMachine,
-    command,
-    encode_call,
-    query,
-)
+from raftlog import CallFailed, Context, Kind, Level, SqlMachine, command, encode_call, query
 from raftlog.core.ids import META_GROUP
+from raftlog.extend import LeaderView, LocalFailure
 from raftlog.node.state.apply_queue import REBUILD_DELAY, ApplyQueue
 from raftlog.sqlite import disk_space
 from statemachines.sql import Sql, Statement

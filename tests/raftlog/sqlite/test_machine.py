@@ -11,20 +11,9 @@ from threading import Thread
 
 import pytest
 
-from raftlog import (
-    Context,
-    Event,
-    Kind,
-    LocalFailure,
-    MachineError,
-    SqlMachine,
-    check_machine,
-    command,
-    decode_result,
-    encode_call,
-    query,
-)
+from raftlog import Context, Event, Kind, MachineError, SqlMachine, check_machine, command, encode_call, query
 from raftlog.core.versions import LEVEL, Versions
+from raftlog.extend import LocalFailure, decode_result
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.group_state import StateView
 from raftlog.machine.builtin.sessions import Sessions

@@ -8,7 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftlog import AnswerBeside, Context, Database, Kind, LeaderView, encode_call
+from raftlog import Context, Database, Kind, encode_call
+from raftlog.extend import AnswerBeside, LeaderView
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import QueryCancelled
 from raftlog.sqlite import query_watch

@@ -6,8 +6,9 @@ from random import Random
 
 import pytest
 
-from raftlog import SqlMachine, SqlScript, command
+from raftlog import SqlMachine, command
 from raftlog.core.versions import LEVEL
+from raftlog.extend import SqlScript
 from raftlog.machine.applying.class_versions import ClassVersions
 from statemachines.sql import Sql, SqlError, Statement
 from statemachines.sql.script_runner import ScriptRunner, StatementRejected

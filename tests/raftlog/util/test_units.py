@@ -9,9 +9,10 @@ import pytest
 from sqlalchemy import make_url
 
 from jepsen_like.cli import app as laboratory
-from raftlog import Level, Seconds, parse_duration, parse_size
+from raftlog import Level, parse_duration, parse_size
 from raftlog.cli.app import app
 from raftlog.cli.parameters import SizeType, WholeDuration
+from raftlog.extend import Seconds
 from raftlog.util.units import format_duration, format_size
 from statemachines.sql.sqlalchemy_dialect import RaftlogDialect
 from tests.support import ROOT

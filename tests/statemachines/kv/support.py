@@ -5,7 +5,8 @@ from typing import Any
 
 import msgspec
 
-from raftlog import decode_result, encode_call
+from raftlog import encode_call
+from raftlog.extend import decode_result
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.builtin.timer_table import command_to_fire

@@ -2,7 +2,8 @@
 
 import asyncio
 
-from raftlog import Client, parse_start
+from raftlog import Client
+from raftlog.extend import parse_start
 from statemachines.kv import KeyValue
 from statemachines.kv.watch import Watch
 from tests.support.cluster import SimulatedCluster, client_of, cluster_test

@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 from typing import Any
 
-from raftlog import AnswerLater, Position
+from raftlog import Position
+from raftlog.extend import AnswerLater
 from statemachines.sql import Sql, Statement
 from statemachines.sql.changes import Change, Changes
 from tests.statemachines.sql.in_process_client import LocalClient

@@ -5,7 +5,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from raftlog import AnswerBeside, AnswerLater, Context, Kind, decode_result, encode_call
+from raftlog import Context, Kind, encode_call
+from raftlog.extend import AnswerBeside, AnswerLater, decode_result
 from statemachines.sql import Sql, dbapi
 from statemachines.sql.write_lock import LEASE_WAIT_SECONDS
 

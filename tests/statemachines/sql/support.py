@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from jepsen_like.sim.node.blocking import run_blocking, wait_for
-from raftlog import AnswerLater, CallError, LeaderView, Level, MachineError, QueuedCommands, encode_call
+from raftlog import CallError, Level, MachineError, encode_call
+from raftlog.extend import AnswerLater, LeaderView, QueuedCommands
 from statemachines.sql import Sql, Statement, dbapi
 from tests.statemachines.sql.in_process_client import LocalClient, connect
 from tests.support.cluster import client_of, follower_of, leader_of

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from raftlog import AnswerLater, BadCommand, CallError, CallFailed, CallForbidden, Level
+from raftlog import BadCommand, CallError, CallFailed, CallForbidden, Level
+from raftlog.extend import AnswerLater
 from raftlog.machine.call_errors import DEADLINE_PASSED
 from statemachines.sql import dbapi
 from statemachines.sql.cli import Shell

@@ -4,7 +4,8 @@ import sqlite3
 
 import pytest
 
-from raftlog import AnswerLater, BadCommand
+from raftlog import BadCommand
+from raftlog.extend import AnswerLater
 from raftlog.machine.result import Refusal
 from statemachines.sql import Sql, Statement, dbapi
 from statemachines.sql.commit_pipeline import MAX_EXECUTIONS

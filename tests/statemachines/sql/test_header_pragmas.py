@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from raftlog import Context, decode_result, encode_call
+from raftlog import Context, encode_call
+from raftlog.extend import decode_result
 from statemachines.sql import Sql, SqlError, Statement, dbapi
 from statemachines.sql.dump import dump_file
 from statemachines.sql.script_runner import ScriptRunner

@@ -6,7 +6,8 @@ from contextlib import closing
 
 import pytest
 
-from raftlog import Context, Kind, LeaderView, check_machine, encode_call
+from raftlog import Context, Kind, check_machine, encode_call
+from raftlog.extend import LeaderView
 from statemachines.sql import Blob, Sql, SqlError, Statement
 from tests.statemachines.sql.in_process_client import LocalClient, connect
 

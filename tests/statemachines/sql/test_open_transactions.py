@@ -8,7 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftlog import AnswerBeside, AnswerLater, BadCommand, Context, Kind, encode_call
+from raftlog import BadCommand, Context, Kind, encode_call
+from raftlog.extend import AnswerBeside, AnswerLater
 from raftlog.machine.result import Refusal
 from statemachines.sql import Blob, Sql, dbapi, open_transactions
 from statemachines.sql.transaction_steps import Failure, Step, StepAnswer, Transaction, digest_of

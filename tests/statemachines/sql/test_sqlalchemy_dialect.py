@@ -12,7 +12,7 @@ import pytest
 from sqlalchemy import create_engine, exc, text
 from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
 
-from raftlog import AnswerLater
+from raftlog.extend import AnswerLater
 from statemachines.sql.dbapi.shared_clients import CLIENTS
 from tests.statemachines.sql.in_process_client import LocalClient, connect
 

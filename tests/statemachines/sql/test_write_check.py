@@ -5,7 +5,8 @@ import sqlite3
 
 import pytest
 
-from raftlog import LeaderView, encode_call
+from raftlog import encode_call
+from raftlog.extend import LeaderView
 from statemachines.sql import Sql, SqlError, Statement
 from statemachines.sql.transaction_steps import Step, Transaction
 from tests.statemachines.sql.in_process_client import LocalClient

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftlog import AnswerLater
+from raftlog.extend import AnswerLater
 from statemachines.sql.errors import Outdated
 from statemachines.sql.write_lock import MAX_HOLD_SECONDS, MAX_IDLE_SECONDS, WriteLock
 

@@ -5,12 +5,13 @@ import threading
 from contextlib import AsyncExitStack, contextmanager
 from functools import partial
 
-from raftlog import decode_result, encode_call
+from raftlog import encode_call
 from raftlog.admin import Operator
 from raftlog.admin.bootstrap import InitialCluster
 from raftlog.admin.machines import attach_groups
 from raftlog.admin.members import Members
 from raftlog.client.cluster_file import reserve_ports
+from raftlog.extend import decode_result
 from raftlog.server import Address, ServeOptions, Server
 from statemachines.topics import Topics
 from tests.support.polling import until

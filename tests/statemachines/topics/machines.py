@@ -1,6 +1,7 @@
 """Makes `Topics` for tests: the state machine behind raftlog's front end for Kafka clients."""
 
-from raftlog import AnswerBeside, Context, decode_result
+from raftlog import Context
+from raftlog.extend import AnswerBeside, decode_result
 from statemachines.topics import Topics, append_buffer
 from statemachines.topics.messages import Part
 

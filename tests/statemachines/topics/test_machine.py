@@ -7,8 +7,9 @@ import threading
 
 import pytest
 
-from raftlog import AnswerBeside, Context, LocalFailure, SharedFile, check_machine, encode_call
+from raftlog import Context, SharedFile, check_machine, encode_call
 from raftlog.core.versions import LEVEL, Versions
+from raftlog.extend import AnswerBeside, LocalFailure
 from raftlog.machine.applying.applier import Applier
 from statemachines.topics import Topics, append_buffer, machine, segments
 from statemachines.topics.batch import batches

@@ -2,7 +2,8 @@
 
 import pytest
 
-from raftlog import MachineFault, decode_result
+from raftlog import MachineFault
+from raftlog.extend import decode_result
 from statemachines.topics import Topics
 from statemachines.topics.errors import Code, TopicsError
 from tests.statemachines.topics.record_batches import batch

@@ -7,7 +7,8 @@ import pytest
 
 from jepsen_like.sim.machines.topics import Records
 from jepsen_like.sim.node.clients.transactional_producers import PARTITIONS, TOPIC, Transactions
-from raftlog import CallFailed, CallUnknown, Context, decode_result, encode_call
+from raftlog import CallFailed, CallUnknown, Context, encode_call
+from raftlog.extend import decode_result
 
 
 class LossyTopics:

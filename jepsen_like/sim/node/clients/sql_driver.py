@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 from jepsen_like.sim.node.blocking import run_blocking, wait_for
 from jepsen_like.sim.node.clients.callers import Caller
 from jepsen_like.sim.verdict import Violation
-from raftlog import BlockingCalls
+from raftlog.extend import BlockingCalls
 from raftlog.machine.call_errors import CallFailed, CallUnknown
 from raftlog.transport.client.consistency import Level
 from statemachines.sql import Sql

@@ -5,7 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftlog import Archive, ArchiveError
+from raftlog import Archive
+from raftlog.archive import ArchiveError
 from raftlog.archive.moments import LATEST, Moment
 from raftlog.archive.reading.history import MachineHistory
 from raftlog.testing.loop import run

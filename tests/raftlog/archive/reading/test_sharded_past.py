@@ -7,8 +7,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftlog import Archive, ArchiveError, CallFailed, Past, query
+from raftlog import Archive, CallFailed, query
 from raftlog.admin.backup.reader import check_backup
+from raftlog.archive import ArchiveError, Past
 from raftlog.archive.moments import time_text
 from raftlog.archive.reading.comparison import Differences
 from raftlog.archive.writing.retention import KeepRule

@@ -4,10 +4,11 @@ import asyncio
 
 import pytest
 
-from raftlog import Archive, ArchiveError
+from raftlog import Archive
 from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.machines import wait_for_archives
 from raftlog.admin.members import Members
+from raftlog.archive import ArchiveError
 from raftlog.archive.writing.snapshots import SnapshotArchiver
 from tests.integration.groups.machines import Notes, Purse, add_machine, remove_machine
 from tests.raftlog.archive.sim_archivers import SECOND, Archiver, archiving, counted, now

@@ -7,11 +7,11 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from raftlog import Archive, ArchiveError
+from raftlog import Archive
 from raftlog.admin import Operator
 from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.values import ArchivedGroup, ArchiveReport, LogRequest
-from raftlog.archive import NotArchived
+from raftlog.archive import ArchiveError, NotArchived
 from raftlog.archive.writing import entries
 from raftlog.archive.writing.context import HistoryRewritten
 from raftlog.node.snapshots.retention import Retention

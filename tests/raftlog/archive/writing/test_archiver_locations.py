@@ -5,7 +5,8 @@ import shutil
 
 import pytest
 
-from raftlog import Archive, ArchiveError
+from raftlog import Archive
+from raftlog.archive import ArchiveError
 from tests.raftlog.archive.sim_archivers import Archiver, archiving, counted, damage_in
 from tests.support.cluster import SimulatedCluster, add, cluster_test
 

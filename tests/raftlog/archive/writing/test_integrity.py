@@ -6,8 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from raftlog import Archive, ArchiveError
+from raftlog import Archive
 from raftlog.admin.values import ArchiveStatus
+from raftlog.archive import ArchiveError
 from raftlog.archive.files.archive_files import ArchiveFiles
 from raftlog.archive.files.encryption import Keys
 from raftlog.archive.files.format import ForgottenRange

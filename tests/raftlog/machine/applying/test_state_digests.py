@@ -2,7 +2,8 @@
 
 import pytest
 
-from raftlog import Machine, command, decode_result, encode_call
+from raftlog import Machine, command, encode_call
+from raftlog.extend import decode_result
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.state_digests import state_digest
 from raftlog.machine.builtin.sessions import Sessions

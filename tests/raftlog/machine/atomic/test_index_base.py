@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from raftlog import LocalFailure
+from raftlog.extend import LocalFailure
 from raftlog.machine.atomic.index_base import IndexBase
 from raftlog.machine.atomic.key_codec import END, FIRST
 from raftlog.machine.atomic.table_stream import read_saved

@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 import pytest
 
-from raftlog import LocalFailure
+from raftlog.extend import LocalFailure
 from raftlog.machine.atomic import record_file, record_index
 from raftlog.machine.atomic.derived_rows import DerivedRows
 from raftlog.machine.atomic.key_codec import END, FIRST

@@ -11,8 +11,9 @@ from uuid import UUID
 import msgspec
 import pytest
 
-from raftlog import LocalFailure, Machine, Table
+from raftlog import Machine, Table
 from raftlog.core.deployment import Switch, encode_record
+from raftlog.extend import LocalFailure
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.atomic.store import store_of

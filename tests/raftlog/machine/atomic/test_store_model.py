@@ -8,8 +8,9 @@ import pytest
 from jepsen_like.sim.machines.shelf_model import ShelfModel, outcome_of
 from jepsen_like.sim.machines.shelves import Shelves, Step
 from jepsen_like.sim.node.disks.table_files import damage_records, small_buffers
-from raftlog import Context, LocalFailure, MachineError
+from raftlog import Context, MachineError
 from raftlog.core.versions import LEVEL, STORES_WHOLE_ROWS
+from raftlog.extend import LocalFailure
 from raftlog.machine.atomic.store import store_of
 from raftlog.machine.calls import decode_result, encode_call
 

@@ -13,19 +13,9 @@ from unittest.mock import patch
 import pytest
 
 from jepsen_like.sim.node.disks.table_files import damage_records
-from raftlog import (
-    ByKey,
-    Context,
-    Event,
-    LocalFailure,
-    Machine,
-    MachineError,
-    MachineRefused,
-    Table,
-    command,
-    query,
-)
+from raftlog import ByKey, Context, Event, Machine, MachineError, MachineRefused, Table, command, query
 from raftlog.core.versions import COMMANDS_ARE_ATOMIC
+from raftlog.extend import LocalFailure
 from raftlog.machine.atomic import rows
 from raftlog.machine.atomic.record_file import RecordFile
 from raftlog.machine.calls import decode_result, encode_call

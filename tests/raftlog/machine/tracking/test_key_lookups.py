@@ -7,8 +7,9 @@ from typing import Annotated
 import pytest
 from sortedcontainers import SortedDict
 
-from raftlog import ByKey, Context, Kind, Machine, Table, command, decode_result, encode_call, query
+from raftlog import ByKey, Context, Kind, Machine, Table, command, encode_call, query
 from raftlog.core.versions import CHECKS_SHARD_KEYS
+from raftlog.extend import decode_result
 from raftlog.machine.builtin.shard_identity import SHARD_IDENTITY, ShardIdentity
 from raftlog.machine.tracking.containers import TrackedDict
 from statemachines.kv import KeyValue

@@ -16,7 +16,8 @@ from pydantic import (
     WrapValidator,
 )
 
-from raftlog import Context, decode_result, encode_call
+from raftlog import Context, encode_call
+from raftlog.extend import decode_result
 from raftlog.machine.json_calls import read_arguments
 from tests.raftlog.machine.values.support import Types, machine_for
 from tests.support.logs import snapshot

@@ -10,8 +10,9 @@ import jsonschema
 import msgspec
 import pytest
 
-from raftlog import Context, Kind, Machine, MachineError, Result, command, decode_result, encode_call
+from raftlog import Context, Kind, Machine, MachineError, Result, command, encode_call
 from raftlog.checks.generate.calls import CallGenerator
+from raftlog.extend import decode_result
 from raftlog.machine.command_catalog import decode_catalog, encode_catalog, unknown_part
 from raftlog.machine.event import EventBuffer
 from raftlog.machine.invalid_defaults import lenient_decoder

@@ -21,9 +21,10 @@ from pydantic import (
     TypeAdapter,
 )
 
-from raftlog import InvalidArgument, Kind, Result, decode_result, encode_call
+from raftlog import InvalidArgument, Kind, Result, encode_call
 from raftlog.checks.call_source import call_source
 from raftlog.checks.generate.calls import CallGenerator
+from raftlog.extend import decode_result
 from raftlog.machine.json_calls import read_arguments
 from raftlog.machine.json_form import BadJson
 from raftlog.machine.older_json import decode_arguments

@@ -6,7 +6,8 @@ from collections import defaultdict
 from string import ascii_lowercase
 from typing import TYPE_CHECKING
 
-from raftlog import Context, Machine, command, decode_result, encode_call
+from raftlog import Context, Machine, command, encode_call
+from raftlog.extend import decode_result
 
 if TYPE_CHECKING:
     from collections.abc import Set as AbstractSet

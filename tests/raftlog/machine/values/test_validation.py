@@ -16,17 +16,9 @@ import pytest
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, PositiveInt
 from pydantic.alias_generators import to_camel
 
-from raftlog import (
-    Context,
-    InvalidArgument,
-    Kind,
-    Machine,
-    MachineRefused,
-    command,
-    decode_result,
-    encode_call,
-)
+from raftlog import Context, InvalidArgument, Kind, Machine, MachineRefused, command, encode_call
 from raftlog.checks.generate.calls import CallGenerator
+from raftlog.extend import decode_result
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import live_difference
 from raftlog.machine.builtin.idempotency import key_fields

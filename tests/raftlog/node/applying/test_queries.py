@@ -8,8 +8,9 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
-from raftlog import AnswerLater, Machine, encode_call, query
+from raftlog import Machine, encode_call, query
 from raftlog.core.ids import META_GROUP
+from raftlog.extend import AnswerLater
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.command_runner import FAULT
 from raftlog.machine.result import Kind, Refusal, Result

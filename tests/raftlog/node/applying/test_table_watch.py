@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 
 from jepsen_like.sim.node.disks.table_files import damage_records
-from raftlog import Machine, QuotaUsage, Table, command, query
+from raftlog import Machine, Table, command, query
 from raftlog.admin import Refused
 from raftlog.core.versions import COMMANDS_ARE_ATOMIC
+from raftlog.extend import QuotaUsage
 from raftlog.machine.atomic.record_file import RecordFile
 from raftlog.machine.atomic.store import store_of
 from raftlog.machine.calls import encode_call

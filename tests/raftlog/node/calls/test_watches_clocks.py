@@ -6,8 +6,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from raftlog import AnswerBeside, LogClock, Machine, Table, encode_call, query
+from raftlog import Machine, Table, encode_call, query
 from raftlog.core.ids import META_GROUP
+from raftlog.extend import AnswerBeside, LogClock
 from raftlog.machine.leader_view import PATIENT_CALLER
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.sandbox.queries import QueryScope, in_query_scope, query_time

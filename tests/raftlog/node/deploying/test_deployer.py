@@ -6,12 +6,13 @@ from unittest.mock import Mock, patch
 import msgspec
 import pytest
 
-from raftlog import CallFailed, CallUnknown, Context, Machine, command, decode_result, encode_call, query
+from raftlog import CallFailed, CallUnknown, Context, Machine, command, encode_call, query
 from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.backup.restore import restore
 from raftlog.core.deployment import Stage
 from raftlog.core.entry import Command
 from raftlog.core.versions import LEVEL, LOGS_CODE
+from raftlog.extend import decode_result
 from raftlog.machine.event import BEGINNING
 from raftlog.machine.state_machine import MACHINE
 from raftlog.testing.network import NetworkConditions

@@ -5,8 +5,8 @@ from functools import partial
 
 import pytest
 
-from raftlog import LocalFailure
 from raftlog.core.ids import META_GROUP
+from raftlog.extend import LocalFailure
 from raftlog.machine.calls import encode_call
 from raftlog.node.snapshots.retention import Retention
 from raftlog.storage.snapshots import Snapshots

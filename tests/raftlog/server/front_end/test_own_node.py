@@ -4,9 +4,10 @@ import asyncio
 
 import pytest
 
-from raftlog import CallFailed, MemberInfo
+from raftlog import CallFailed
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP
+from raftlog.extend import MemberInfo
 from raftlog.machine.result import Kind
 from raftlog.node.limits import NodeLimits
 from statemachines.counter import Counter

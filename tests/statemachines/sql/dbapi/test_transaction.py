@@ -5,7 +5,8 @@ from typing import Any
 
 import pytest
 
-from raftlog import AnswerLater, CallUnknown, LeaderView, Level, QueryCaller
+from raftlog import CallUnknown, Level
+from raftlog.extend import AnswerLater, LeaderView, QueryCaller
 from raftlog.machine.result import Refusal
 from statemachines.sql import Sql, dbapi, machine
 from tests.statemachines.sql.in_process_client import LocalClient, connect

@@ -10,8 +10,9 @@ from random import Random
 from typing import Any, TypeVar
 
 from jepsen_like.sim.node.blocking import wait_for
-from raftlog import BlockingCalls, CallError, CallFailed, CallUnknown, MachineError, encode_call
+from raftlog import CallError, CallFailed, CallUnknown, MachineError, encode_call
 from raftlog.client.methods import Calls
+from raftlog.extend import BlockingCalls
 from raftlog.machine.result import Refusal
 from statemachines.sql import Sql, dbapi
 from tests.statemachines.sql.differential.history import History, Transaction

@@ -7,7 +7,7 @@ transaction is replayed once. So a lost statement, an extra statement and a repe
 import sqlite3
 from contextlib import closing
 
-from raftlog import SqlStatement
+from raftlog.extend import SqlStatement
 from tests.statemachines.sql.differential.history import (
     BROKEN_KEY,
     Difference,

@@ -14,9 +14,10 @@ from types import SimpleNamespace
 import pytest
 
 from jepsen_like.sim.node.blocking import run_blocking
-from raftlog import Context, Kind, Result, decode_result, encode_call
+from raftlog import Context, Kind, Result, encode_call
 from raftlog.core.ids import META_GROUP
 from raftlog.core.versions import LEVEL
+from raftlog.extend import decode_result
 from raftlog.node.snapshots.retention import Retention
 from statemachines.sql import Sql, Statement, dbapi, transaction_steps
 from statemachines.sql.dbapi import transaction

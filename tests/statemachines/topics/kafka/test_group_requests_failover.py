@@ -4,7 +4,8 @@ stale."""
 import asyncio
 from contextlib import nullcontext
 
-from raftlog import CallFailed, decode_result, encode_call
+from raftlog import CallFailed, encode_call
+from raftlog.extend import decode_result
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.calls import is_query
 from raftlog.machine.result import Refusal

@@ -5,8 +5,9 @@ import json
 import random
 from contextlib import asynccontextmanager, nullcontext
 
-from raftlog import AnswerBeside, CallFailed, CallUnknown, Context, Kind, decode_result, encode_call
+from raftlog import CallFailed, CallUnknown, Context, Kind, encode_call
 from raftlog.core.versions import LEVEL
+from raftlog.extend import AnswerBeside, decode_result
 from raftlog.machine.result import Refusal
 from statemachines.sql import Sql, Statement
 from statemachines.topics import Topics
