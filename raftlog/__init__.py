@@ -118,4 +118,4 @@ lazy from raftlog.util.units import parse_size as parse_size
 
 _keep_old_paths()
 
-__all__ = sorted(_exported_names(globals()))
+__all__ = list(_exported_names(globals()))

@@ -64,4 +64,4 @@ lazy from raftlog.util.worker import ParentProcess as ParentProcess
 lazy from raftlog.util.worker import Worker as Worker
 lazy from raftlog.util.worker import WorkerEnded as WorkerEnded
 
-__all__ = sorted(_exported_names(globals()))
+__all__ = list(_exported_names(globals()))
