@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 from raftlog.extend import LocalFailure, ParentProcess, Worker, WorkerEnded
 from statemachines.topics.batch import HEADER_BYTES, Batch, with_records
-from statemachines.topics.compression import NoCodec, Unreadable, compress, decompress
+from statemachines.topics.compression import Unreadable, compress, decompress
 from statemachines.topics.isolation import AbortedBatches, aborted_within
 from statemachines.topics.partition import Compacted, CompactionFailure, Partition
 from statemachines.topics.records import Malformed, Record, records, with_time
@@ -285,13 +285,8 @@ def work() -> None:
     with suppress(OSError):  # Linux only: if memory runs out, this process is the one to end
         Path("/proc/self/oom_score_adj").write_text("1000")
     parent = ParentProcess()
-    try:
-        while (
-            task := parent.receive(tuple[int, int, TombstoneClock, list[tuple[int, int, int]]])
-        ) is not None:
-            _compact_partition(parent, *task[:3], AbortedBatches(task[3]))
-    except NoCodec as error:
-        sys.exit(str(error))
+    while (task := parent.receive(tuple[int, int, TombstoneClock, list[tuple[int, int, int]]])) is not None:
+        _compact_partition(parent, *task[:3], AbortedBatches(task[3]))
 
 
 def whole_batches(pieces: Iterable[bytes]) -> Iterator[tuple[bytes, Batch]]:

@@ -1,14 +1,10 @@
-"""Kafka's compression codecs, for code that must look inside a batch, such as compaction.
-
-gzip uses the standard library. snappy, lz4 and zstd need the optional package cramjam.
-"""
+"""Kafka's compression codecs, for code that must look inside a batch, such as compaction."""
 
 import struct
 import zlib
 from collections.abc import Iterator
-from importlib import import_module
-from importlib.util import find_spec
-from typing import Any
+
+import cramjam
 
 MAX_BYTES = 64 << 20
 """The maximum size of one batch's records after decompression."""
@@ -28,21 +24,11 @@ class TooLarge(Unreadable):
     """The records may be intact, but have more than `MAX_BYTES` after decompression."""
 
 
-class NoCodec(Exception):
-    """The package for a compression codec is not installed. The message names the package."""
-
-
-def has_all_codecs() -> bool:
-    """Return whether this node can decompress all of Kafka's codecs."""
-    return find_spec("cramjam") is not None
-
-
 def decompress(codec: int, data: bytes) -> bytes:
     """Decompress the records of a batch.
 
     Raises:
         Unreadable: the data is corrupt or too large, or the codec id is unknown.
-        NoCodec: the codec needs cramjam, which is not installed.
     """
     match _name(codec):
         case "none":
@@ -50,17 +36,13 @@ def decompress(codec: int, data: bytes) -> bytes:
         case "gzip":
             return _decompress_gzip(data)
         case "snappy":
-            return b"".join(_decompress_snappy(_cramjam("snappy"), data))
+            return b"".join(_decompress_snappy(data))
         case name:
-            return _decompress_to_buffer(_cramjam(name), name, data)
+            return _decompress_to_buffer(name, data)
 
 
 def compress(codec: int, data: bytes) -> bytes:
-    """Compress the records of a batch.
-
-    Raises:
-        NoCodec: the codec needs cramjam, which is not installed.
-    """
+    """Compress the records of a batch."""
     match _name(codec):
         case "none":
             return data
@@ -68,22 +50,15 @@ def compress(codec: int, data: bytes) -> bytes:
             packer = zlib.compressobj(wbits=_GZIP)
             return packer.compress(data) + packer.flush()
         case "snappy":
-            return bytes(_cramjam("snappy").snappy.compress_raw(data))
+            return bytes(cramjam.snappy.compress_raw(data))
         case name:
-            return bytes(getattr(_cramjam(name), name).compress(data))
+            return bytes(getattr(cramjam, name).compress(data))
 
 
 def _name(codec: int) -> str:
     if codec >= len(_NAMES):
         raise Unreadable(f"unknown compression codec {codec}")
     return _NAMES[codec]
-
-
-def _cramjam(name: str) -> Any:
-    try:
-        return import_module("cramjam")
-    except ImportError:
-        raise NoCodec(f"records are compressed with {name}: pip install cramjam") from None
 
 
 def _decompress_gzip(data: bytes) -> bytes:
@@ -98,7 +73,7 @@ def _decompress_gzip(data: bytes) -> bytes:
     return decompressed
 
 
-def _decompress_snappy(cramjam: Any, data: bytes) -> Iterator[bytes]:
+def _decompress_snappy(data: bytes) -> Iterator[bytes]:
     """Yield decompressed blocks, from Java's framing or from the single raw block that most other clients send."""
     at, bytes_left = (_XERIAL_HEAD, MAX_BYTES) if data.startswith(_XERIAL) else (0, MAX_BYTES)
     try:
@@ -119,7 +94,7 @@ def _decompress_snappy(cramjam: Any, data: bytes) -> Iterator[bytes]:
         raise Unreadable(str(error)) from None
 
 
-def _decompress_to_buffer(cramjam: Any, name: str, data: bytes) -> bytes:
+def _decompress_to_buffer(name: str, data: bytes) -> bytes:
     """Decompress lz4 or zstd. The data does not reliably state its size, so retry with ever larger buffers."""
     size = min(8 * len(data) + 1024, MAX_BYTES)
     while True:

@@ -7,7 +7,6 @@ from typing import Any
 
 from raftlog import ConsolePage
 from raftlog.extend import RecordGroupStatus
-from statemachines.topics.compression import NoCodec
 from statemachines.topics.console_offsets import reset_page
 from statemachines.topics.console_partitions import (
     UNKNOWN,
@@ -215,16 +214,13 @@ async def _topic(page: ConsolePage, name: str) -> None:
     views, at = await partition_views(page, [topic]), min(page.number("partition"), topic.partitions - 1)
     await _partitions(page, topic, views, at)
     search_fields(page, topic)
-    try:
-        if (name, at) not in views:
-            page.line(f"The records of partition {at} are unavailable.")
-        elif page.get("record") is not None:
-            await _record(page, topic, at, page.number("record"))
-            return
-        else:
-            await _partition(page, topic, at, views[name, at])
-    except NoCodec as error:
-        page.error(f"The records cannot be shown: {error}.")
+    if (name, at) not in views:
+        page.line(f"The records of partition {at} are unavailable.")
+    elif page.get("record") is not None:
+        await _record(page, topic, at, page.number("record"))
+        return
+    else:
+        await _partition(page, topic, at, views[name, at])
     page.table(
         "Settings",
         ["Name", "Value"],

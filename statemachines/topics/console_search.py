@@ -4,7 +4,7 @@ import asyncio
 
 from raftlog import CallFailed, ConsolePage
 from statemachines.topics.batch import HEADER_BYTES, Batch
-from statemachines.topics.compression import MAX_BYTES, NoCodec, Unreadable, decompress
+from statemachines.topics.compression import MAX_BYTES, Unreadable, decompress
 from statemachines.topics.console_partitions import (
     offset_since,
     parse_millis,
@@ -137,7 +137,7 @@ class Search:
                         if is_visible
                         else batch.end
                     )
-                except (Unreadable, NoCodec, Malformed) as error:
+                except (Unreadable, Malformed) as error:
                     skipped.append(f"{offset} to {batch.end - 1}: {error}")
                     offset = batch.end
                     if isinstance(error, Unreadable):  # the attempt may have decompressed this much

@@ -5,7 +5,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from statemachines.topics.batch import HEADER_BYTES, Batch, check_batch, with_records
-from statemachines.topics.compression import NoCodec, TooLarge, Unreadable, compress, decompress
+from statemachines.topics.compression import TooLarge, Unreadable, compress, decompress
 from statemachines.topics.errors import Code, TopicsError
 
 _MAX_VARINT_SHIFT = 63
@@ -90,7 +90,7 @@ def prepare_batch(data: bytes, on_unchecked: Callable[[Exception], object]) -> b
 
     Some clients, such as sarama, leave that field at -1. Lookups by time and compaction lags rely on it. A batch
     that `check_batch` rejects is never corrected: a new checksum would hide the damage. `on_unchecked` receives the
-    error if the records may be intact, but this node cannot decompress them.
+    error if the records may be intact, but are too large to decompress.
 
     Raises:
         TopicsError: the batch has records that consumers could not read, and so could not get past.
@@ -102,7 +102,7 @@ def prepare_batch(data: bytes, on_unchecked: Callable[[Exception], object]) -> b
         content = decompress(batch.codec, data[HEADER_BYTES:])
         latest = batch.base_timestamp + _max_time_delta(content, batch.records)
         _check_fields(content, next(records(content, 1)))
-    except (TooLarge, NoCodec) as error:
+    except TooLarge as error:
         on_unchecked(error)
         latest = max(batch.max_timestamp, batch.base_timestamp)  # the first record has the base time
     except (Unreadable, Malformed, IndexError) as error:
@@ -172,7 +172,7 @@ def without_records_before(data: bytes, batch: Batch, start: int) -> bytes:
     """Return a batch with only its records from offset `start` on, or b"" if there is no such record.
 
     Raises:
-        Unreadable, NoCodec, Malformed: the batch cannot be decoded.
+        Unreadable, Malformed: the batch cannot be decoded.
     """
     content = decompress(batch.codec, data[HEADER_BYTES:])
     kept, count = bytearray(), 0
@@ -196,7 +196,7 @@ def offset_at(data: bytes, batch: Batch, time: int, start: int) -> tuple[int, in
     """
     if batch.end <= start:
         return None
-    with suppress(Unreadable, NoCodec, Malformed):
+    with suppress(Unreadable, Malformed):
         for record in records(decompress(batch.codec, data[HEADER_BYTES:]), batch.records):
             offset, timestamp = batch.offset + record.offset_delta, batch.base_timestamp + record.time
             if offset >= start and timestamp >= time:
@@ -210,7 +210,7 @@ def max_time_from(data: bytes, batch: Batch, start: int) -> int:
 
     For a batch that cannot be decoded, return the maximum in its header.
     """
-    with suppress(Unreadable, NoCodec, Malformed):
+    with suppress(Unreadable, Malformed):
         decoded = records(decompress(batch.codec, data[HEADER_BYTES:]), batch.records)
         return max(
             (

@@ -10,7 +10,7 @@ from raftlog import SharedFile
 from raftlog.extend import LocalFailure
 from statemachines.topics.append_buffer import AppendBuffer, RecordFolder, file_start
 from statemachines.topics.batch import HEADER_BYTES, Batch, batches, encode_padding
-from statemachines.topics.compression import NoCodec, Unreadable
+from statemachines.topics.compression import Unreadable
 from statemachines.topics.records import Malformed, max_time_from, without_records_before
 
 _INDEX_STEP = 32 << 10
@@ -181,7 +181,7 @@ class Segment:
         """Return a segment with a batch's records from `offset` on."""
         try:
             data = data and without_records_before(data, Batch.read(data), offset)
-        except Unreadable, NoCodec, Malformed:
+        except Unreadable, Malformed:
             offset = Batch.read(data).offset
         remnant = Segment(offset, self._folder)
         remnant.fill([data] if data else [])

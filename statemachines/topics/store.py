@@ -186,7 +186,7 @@ class TopicStore:
                 if part.has_unerased_batch:
                     return (
                         f"partition {number} of {name!r} keeps deleted records in a batch that cannot be decoded: "
-                        "install cramjam and delete the records again, or delete the whole batch"
+                        "delete the records again, or else delete the whole batch"
                     )
                 if part.unreadable_before > part.start:
                     return (

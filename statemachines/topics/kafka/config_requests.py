@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 
-from statemachines.topics.compression import has_all_codecs
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.kafka.responses import response_of
 from statemachines.topics.kafka.routing import Routing
@@ -139,11 +138,8 @@ def topic_settings(routing: Routing, overrides: Mapping[str, str]) -> list[Messa
 def check_cluster_supports(routing: Routing, settings: Settings, spread_replicas: int = 0) -> None:
     """Raise `TopicsError` for valid settings that this cluster cannot honour.
 
-    Compaction needs all compression codecs, and `min.insync.replicas` cannot exceed a majority of the voters.
+    `min.insync.replicas` cannot exceed a majority of the voters.
     """
-    if "compact" in (settings.get("cleanup.policy") or "") and not has_all_codecs():
-        reason = "compaction must decompress records: install cramjam on every node"
-        raise TopicsError(Code.INVALID_CONFIG, reason)
     copies = settings.get("min.insync.replicas")
     if copies is not None and SETTINGS["min.insync.replicas"].allows(copies):
         voters = spread_replicas or len(routing.node.voters(routing.topic_list))

@@ -10,7 +10,7 @@ import msgspec
 from raftlog import CallError
 from statemachines.topics.batch import HEADER_BYTES, Batch
 from statemachines.topics.check_reporter import CheckReporter
-from statemachines.topics.compression import NoCodec, Unreadable, decompress
+from statemachines.topics.compression import Unreadable, decompress
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.instructions import HOME
 from statemachines.topics.kafka.clock import loop_time, seconds_until
@@ -335,7 +335,7 @@ class KeyCheck:
             return False
         try:
             return not all_have_keys(decompress(Batch.read(data).codec, data[HEADER_BYTES:]))
-        except Unreadable, NoCodec:  # `_prepare` has reported this batch
+        except Unreadable:  # `_prepare` has reported this batch
             return False
 
 

@@ -72,11 +72,7 @@ def encode_batch(messages: Sequence[Message]) -> bytes:
 
 
 def decode_batch(partition: int, data: bytes, batch: Batch) -> list[StoredRecord]:
-    """Decode the records of a stored batch. An unreadable batch yields one record with `damage` set.
-
-    Raises:
-        NoCodec: the package for the batch's compression codec is not installed.
-    """
+    """Decode the records of a stored batch. An unreadable batch yields one record with `damage` set."""
     try:
         decoded = list(_decode(partition, decompress(batch.codec, data[HEADER_BYTES:]), batch))
     except (Unreadable, Malformed, IndexError) as error:

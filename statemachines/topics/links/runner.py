@@ -18,7 +18,6 @@ from statemachines.sql import Sql, SqlError
 from statemachines.sql.link_commands import SourceActivity
 from statemachines.sql.links.tables import LinkError, LinkMoved
 from statemachines.topics.check_reporter import CheckReporter
-from statemachines.topics.compression import NoCodec
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.link_state import EventsLink, LinkState, LinkStatus, TableLink
 from statemachines.topics.links.event_source import EventSource, shard_after_split
@@ -323,7 +322,7 @@ def _classify_error(error: Exception) -> tuple[str, str]:
             return "waiting", error.reason
         case TopicsError() | LinkError() | SqlError():
             return "failed", error.reason
-        case LinkBlocked() | BadSchema() | NoCodec():
+        case LinkBlocked() | BadSchema():
             return "failed", str(error)
         case _:
             return "failed", f"{type(error).__name__}: {error}"

@@ -37,9 +37,6 @@ async def test_lasting_failures_are_reported_until_they_end(world):
             raise CallFailed(method.name, Refusal("the node is overloaded"))
         return call(log, method, *args, **options)
 
-    def missing(name):
-        raise compression.NoCodec(name)
-
     await call(0, Topics.create, "t", 1, {})
     await call(0, Topics.append, "t", 0, UNDECODABLE)
     await call(0, Topics.delete_records, "t", 0, 1)
@@ -54,9 +51,9 @@ async def test_lasting_failures_are_reported_until_they_end(world):
         await asyncio.sleep(30)
         assert not skipped()
 
-        topics = [{"name": "t", "partitions": [{"partition": 0, "records": batch(b"c", attributes=3)}]}]
+        topics = [{"name": "t", "partitions": [{"partition": 0, "records": batch(b"c", attributes=1)}]}]
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(compression, "_cramjam", missing)
+            patch.setattr(compression, "MAX_BYTES", 1)
             await front_end.handlers(pytest.fail)["Produce"]({"topics": topics})
         assert skipped() == {"topic_records"}
 

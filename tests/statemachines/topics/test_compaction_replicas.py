@@ -136,11 +136,11 @@ def test_a_failed_compaction_changes_nothing_and_is_reported(topics, monkeypatch
     for number in range(60):
         write(topics, b"%d" % (number % 2))
     before = read(topics)
-    monkeypatch.setattr(compaction, "_PROGRAM", "import sys; sys.exit('install cramjam')")
+    monkeypatch.setattr(compaction, "_PROGRAM", "import sys; sys.exit('out of memory')")
     topics.compact(0)
     topics._store._compacting._thread.join()
-    assert topics.compact(0) == "install cramjam"
-    assert topics.cleanup_failure() == "could not compact partition 0 of 't': install cramjam"
+    assert topics.compact(0) == "out of memory"
+    assert topics.cleanup_failure() == "could not compact partition 0 of 't': out of memory"
     assert read(topics) == before
     monkeypatch.undo()
     compact(topics, 59_999)

@@ -110,16 +110,13 @@ def test_erased_bytes_do_not_count_for_retention():
     assert not topics.has_expired(0)
 
 
-def test_a_replica_without_the_codec_keeps_the_batch_and_does_not_diverge(monkeypatch):
-    def missing(name):
-        raise compression.NoCodec(name)
-
+def test_a_replica_that_cannot_decompress_keeps_the_batch_and_does_not_diverge(monkeypatch):
     complete, lacking = new_topics(), new_topics()
     for each in (complete, lacking):
         each.append(Context(), "t", 0, batch(SECRET, b"public", attributes=3))
     complete.delete_records("t", 0, 1)
     with monkeypatch.context() as patch:
-        patch.setattr(compression, "_cramjam", missing)
+        patch.setattr(compression, "MAX_BYTES", 1)
         lacking.delete_records("t", 0, 1)
     assert compared(complete) == compared(lacking)
     assert SECRET in stored_bytes(lacking)
