@@ -21,6 +21,7 @@ from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.machine.builtin.secret_table import has_calls
+from raftlog.machine.code.installed import REQUIRED_BY_RAFTLOG
 from raftlog.machine.code.sources import BUNDLED, code_of
 from raftlog.machine.event import Position
 from raftlog.machine.local_failure import LocalFailure
@@ -480,9 +481,12 @@ class LogReplay:
         deployment, runtime = self.deployment, self._runtime
         if deployment is None or not deployment.code.id or not deployment.surroundings or runtime is None:
             return ""
-        # Versions of Python and raftlog differ all the time, and rarely matter.
+        # Versions of Python and raftlog differ all the time, and rarely matter. A library that raftlog has come to
+        # require is no longer recorded, so only older data lists that library.
         before, now = dict(deployment.surroundings), self._state.dependencies()
-        if all(before.get(name) == now.get(name) for name in {*before, *now} - {*runtime}):
+        if all(
+            before.get(name) == now.get(name) for name in {*before, *now} - {*runtime, *REQUIRED_BY_RAFTLOG}
+        ):
             return ""
         return (
             "the surroundings differ from those of the nodes, and no digest confirms the state after the last "

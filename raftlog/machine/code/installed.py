@@ -42,8 +42,8 @@ REQUIRED_BY_RAFTLOG = (
         "grpcio",
         "grpcio-health-checking",
     ),
-    *("grpcio-reflection", "h11", "msgspec", "packaging", "prometheus-client", "protobuf", "rich"),
-    *("sortedcontainers", "structlog", "uvloop", "xxhash", "zstandard"),
+    *("grpcio-reflection", "h11", "ijson", "msgspec", "packaging", "prometheus-client", "protobuf"),
+    *("psutil", "rich", "sortedcontainers", "structlog", "uvloop", "xxhash", "zstandard"),
 )
 """The dependencies in `pyproject.toml`. A checkout or a zipapp has no metadata that would list them."""
 _OLDEST_PYTHON = {"python_version": "3.11", "python_full_version": "3.11.0"}
