@@ -18,8 +18,11 @@ import re
 import zlib
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Iterable, Iterator
+from decimal import Decimal
+from itertools import chain
 from typing import Annotated, Any, BinaryIO, TypeVar
 
+import ijson
 import msgspec
 
 from raftlog.extend import NotText, Portable, read_lines
@@ -35,8 +38,10 @@ _EXPECTED = (
     "import reads the output of `raftlog kv export`, `etcdctl get --prefix -w json` and `consul kv export`"
 )
 _CHUNK_CHARACTERS = 1 << 18
-_WHITESPACE = re.compile(r"[ \t\r\n\ufeff]*")
-"""Includes the byte-order mark, which concatenated files have in the middle."""
+_BEFORE_OBJECT = re.compile(r'(?=\{ *")')
+_SURROGATE_ESCAPE = re.compile(r"\\(?:\\|ud[89ab]..\\ud[c-f]..|(ud[89a-f]..))", re.IGNORECASE)
+"""The group matches half a surrogate pair, which ijson would silently replace with another character."""
+_TRUNCATED = "the file ends in the middle of its JSON, so it is truncated: copy or export it again"
 _OTHER_FILE_TYPES = {
     b"PK\3\4": "it is a zip archive: unpack it first",
     b"\x28\xb5\x2f\xfd": "it is compressed with zstd: unpack it first",
@@ -138,7 +143,7 @@ class FileReader:
 
     def __init__(self, file: BinaryIO, *, is_base64: bool | None = None) -> None:
         """`is_base64` says how to read a bare list of keys and values, which no tool has marked as its export."""
-        self._json = _JsonStream(_text_chunks(file))
+        self._json = _JsonStream(_lines(file))
         self._is_base64 = is_base64
         self.format = ""
         """`raftlog`, `etcd` or `consul`, once the first record is read."""
@@ -148,9 +153,9 @@ class FileReader:
         if not stream.peek():
             raise BadFile("it is empty: check that the command which wrote it succeeded")
         while start := stream.peek():  # several exports may follow one another
-            if start == "[":
+            if start == "start_array":
                 yield from self._array(stream.elements())
-            elif start == "{":
+            elif start == "start_map":
                 yield from self._object()
             else:
                 raise stream.error(f"this is not an export: {_EXPECTED}")
@@ -172,7 +177,7 @@ class FileReader:
         """Read etcd's format, or raftlog's header and the lines that follow it."""
         fields, keys, values = dict[str, Any](), 0, 0
         for name in self._json.members():
-            if name != "kvs" or self._json.peek() != "[":
+            if name != "kvs" or self._json.peek() != "start_array":
                 fields[name] = self._json.value()
                 if len(fields) > 20:
                     raise self._json.error(f"this is not an export: {_EXPECTED}")
@@ -280,8 +285,8 @@ def _check_etcd_result(fields: dict[str, Any], keys: int, values: int) -> None:
         )
 
 
-def _text_chunks(file: BinaryIO) -> Iterator[str]:
-    """Yield a file's text in chunks, after decompression."""
+def _lines(file: BinaryIO) -> Iterator[str]:
+    """Yield a file's lines after decompression, long lines in several chunks."""
     file.seek(0)
     start = file.read(32)
     for mark, advice in _OTHER_FILE_TYPES.items():
@@ -289,65 +294,42 @@ def _text_chunks(file: BinaryIO) -> Iterator[str]:
             raise BadFile(advice)
     file.seek(0)
     content: Any = gzip.GzipFile(fileobj=file, mode="rb") if start.startswith(b"\x1f\x8b") else file
-    lines, size = list[str](), 0
     try:
-        for line in read_lines(content, longest=_CHUNK_CHARACTERS):
-            lines.append(line)
-            size += len(line)
-            if size >= _CHUNK_CHARACTERS:
-                yield "".join(lines)
-                lines, size = [], 0
+        yield from read_lines(content, longest=_CHUNK_CHARACTERS)
     except NotText as error:
         raise BadFile(f"line {error.line} has {error.found}: {_EXPECTED}, in UTF-8 or UTF-16") from None
     except (EOFError, zlib.error, gzip.BadGzipFile) as error:
         raise BadFile(f"its gzip data is truncated or damaged ({error}): copy or export it again") from None
-    if lines:
-        yield "".join(lines)
 
 
 class _JsonStream:
-    """A pull parser that steps through the outer array or object of a JSON text, and decodes the inner values whole."""
+    """Steps through the outer array or object of a JSON text with ijson, and decodes the inner values whole.
 
-    def __init__(self, chunks: Iterator[str]) -> None:
-        self._chunks = chunks
-        self._decode = json.JSONDecoder().raw_decode
-        self._text = ""
-        self._at = self._start = 0
-        """Offsets in `_text`: of the next character, and of the last value or character that was looked at."""
-        self._line = self._column = 1
-        """The place of the start of `_text` in the file."""
+    ijson reports no positions. So it gets the text in pieces, each a line or an object within a line, and an error
+    names the start of a piece.
+    """
+
+    def __init__(self, lines: Iterator[str]) -> None:
+        self._place = self._start = (1, 1)
+        """The line and column of the current piece, and of the last value that was looked at."""
+        self._characters = 0
+        """The size of the text that was read since that value began."""
+        self._events = self._parse(lines)
+        self._next: tuple[str, Any] | None = None
 
     def peek(self) -> str:
-        """Skip whitespace, and return the next character without consuming it, or "" at the end."""
-        while True:
-            self._at = self._start = _WHITESPACE.match(self._text, self._at).end()  # type: ignore[union-attr]
-            if self._at < len(self._text):
-                return self._text[self._at]
-            if not self._read_more():
-                return ""
+        """Return the name of ijson's next event without consuming the event, or "" at the end."""
+        if self._next is None:
+            self._next = next(self._events, ("", None))
+            self._start, self._characters = self._place, 0
+        return self._next[0]
 
     def value(self) -> Any:
         """Decode the next value."""
-        self.peek()
-        while True:
-            try:
-                value, end = self._decode(self._text, self._at)
-            except json.JSONDecodeError as error:
-                # The end of the buffer can cut a string anywhere, and any other token within a few characters.
-                is_cut = error.msg.startswith("Unterminated") or error.pos > len(self._text) - 8
-                if is_cut and self._read_more():
-                    continue
-                self._start = error.pos
-                is_cut = is_cut and (
-                    error.msg.startswith("Unterminated") or not self._text.startswith(("}", "]"), error.pos)
-                )
-                raise self._syntax_error(error.msg.removesuffix(" at").lower(), is_cut=is_cut) from None
-            except RecursionError, ValueError:
-                raise self.error(f"this is not an export: {_EXPECTED}") from None
-            # A number may continue in the next chunk.
-            if not isinstance(value, int | float) or end < len(self._text) - 2 or not self._read_more():
-                self._at = end
-                return value
+        try:
+            return self._build(*self._pop())
+        except RecursionError:
+            raise self.error(f"this is not an export: {_EXPECTED}") from None
 
     def values(self) -> Iterator[Any]:
         """Yield the values up to the end of the text."""
@@ -355,62 +337,83 @@ class _JsonStream:
             yield self.value()
 
     def elements(self) -> Iterator[Any]:
-        """Yield the elements of the array that begins at the next character."""
-        for _ in self._items("[", "]"):
+        """Yield the elements of the array that begins with the next event."""
+        self._pop()
+        while self.peek() != "end_array":
             yield self.value()
+        self._pop()
 
     def members(self) -> Iterator[str]:
-        """Yield the names in the object that begins at the next character. The caller must consume each value."""
-        for _ in self._items("{", "}"):
-            name = self.value()
-            self._expect(":")
-            yield str(name)
+        """Yield the names in the object that begins with the next event. The caller must consume each value."""
+        self._pop()
+        while (name := self._pop()[1]) is not None:
+            yield name
 
     def error(self, why: str) -> BadFile:
         """Return an error that names the place of the last value."""
-        line, column = self._place(self._start)
-        return BadFile(f"line {line}, column {column}: {why}")
+        return BadFile("line {}, column {}: {}".format(*self._start, why))
 
-    def _items(self, opening: str, closing: str) -> Iterator[None]:
-        self._expect(opening)
-        if self.peek() != closing:
-            yield
-            while self.peek() == ",":
-                self._at += 1
-                yield
-        self._expect(closing)
+    def _pop(self) -> tuple[str, Any]:
+        self.peek()
+        event, self._next = self._next, None
+        assert event is not None
+        return event
 
-    def _expect(self, character: str) -> None:
-        if (found := self.peek()) != character:
-            raise self._syntax_error(f"expecting {character!r}", is_cut=not found)
-        self._at += 1
+    def _build(self, kind: str, value: Any) -> Any:
+        events = self._events
+        if kind == "start_map":
+            return {name: self._build(*next(events)) for _, name in iter(events.__next__, ("end_map", None))}
+        if kind == "start_array":
+            return [self._build(*event) for event in iter(events.__next__, ("end_array", None))]
+        return (
+            float(value) if isinstance(value, Decimal) else value
+        )  # `use_float` rejects integers above 63 bits
 
-    def _syntax_error(self, why: str, *, is_cut: bool) -> BadFile:
-        if is_cut:
-            return self.error(
-                "the file ends in the middle of its JSON, so it is truncated: copy or export it again"
-            )
-        if self._text.startswith(("\r", "\n"), self._start):
-            why = "a string has a line break, so an editor or terminal may have wrapped the lines"
-        return self.error(f"this is not valid JSON: {why}")
+    def _parse(self, lines: Iterator[str]) -> Iterator[tuple[str, Any]]:
+        events = ijson.sendable_list()
+        parser = ijson.basic_parse_coro(events, multiple_values=True)
+        for piece in self._pieces(lines):
+            if "\\u" in piece and any(_SURROGATE_ESCAPE.findall(piece)):
+                self._start = self._place
+                raise self.error("a string is not valid Unicode: it has half of a surrogate pair")
+            try:
+                parser.send(piece.encode())
+            except (ijson.JSONError, ValueError, ArithmeticError) as error:
+                self._start = self._place
+                why = (
+                    error.args[0].decode(errors="replace") if isinstance(error.args[0], bytes) else str(error)
+                )
+                why = why.partition("\n")[0].removesuffix(".")  # the other lines quote the file
+                if "inside string" in why:
+                    raise self.error(f"{why}: an editor or terminal may have wrapped the lines") from None
+                raise self.error(
+                    f"the text that begins here is not valid JSON ({why}): {_EXPECTED}"
+                ) from None
+            yield from events
+            events.clear()
+        try:
+            parser.close()
+        except ijson.JSONError:
+            raise self.error(_TRUNCATED) from None
+        yield from events
 
-    def _read_more(self) -> bool:
-        """Drop the consumed text, and at least double the rest, so that a long value is parsed in linear time."""
-        rest = self._text[self._at :]
-        if len(rest) > MAX_RECORD_CHARACTERS:
-            raise self.error(
-                f"this JSON value has more than {MAX_RECORD_CHARACTERS:,} characters: {_EXPECTED}"
-            )
-        parts, size = list[str](), 0
-        while size <= len(rest) and (chunk := next(self._chunks, "")):
-            parts.append(chunk)
-            size += len(chunk)
-        if parts:
-            self._line, self._column = self._place(self._at)
-            self._text, self._at, self._start = "".join([rest, *parts]), 0, 0
-        return bool(parts)
-
-    def _place(self, offset: int) -> tuple[int, int]:
-        if breaks := self._text.count("\n", 0, offset):
-            return self._line + breaks, offset - self._text.rfind("\n", 0, offset)
-        return self._line, self._column + offset
+    def _pieces(self, lines: Iterator[str]) -> Iterator[str]:
+        line, column, rest = 1, 1, ""
+        for chunk in chain(lines, [""]):
+            text = rest + chunk
+            if column == 1:
+                text = text.lstrip("\ufeff")  # concatenated files have byte-order marks in the middle
+            pieces = _BEFORE_OBJECT.split(text) if text.find("{", 1) > 0 else [text]
+            is_line_end = not chunk or chunk.endswith(("\n", "\r"))
+            rest = "" if is_line_end else pieces.pop()
+            for piece in filter(None, pieces):
+                self._place = line, column
+                self._characters += len(piece)
+                yield piece
+                column += len(piece)
+            if self._characters + len(rest) > MAX_RECORD_CHARACTERS:
+                raise self.error(
+                    f"this JSON value has more than {MAX_RECORD_CHARACTERS:,} characters: {_EXPECTED}"
+                )
+            if is_line_end:
+                line, column = line + 1, 1

@@ -51,6 +51,23 @@ def test_expiry_survives_in_ascii() -> None:
     assert read(b"".join(own_lines(records, "", "")).decode("ascii")) == records
 
 
+def test_escapes_large_numbers_and_concatenated_files() -> None:
+    records = [Record("\U0001f600\\ud800\0{", '\ufeffä{"a":{'.encode())]
+    own = b"".join(own_lines(records, "", "")).decode()
+    assert read(f"\ufeff{own}\ufeff{own}") == records * 2
+    for flags in (2**64 - 1, 1.8e19):
+        assert read(json.dumps([{"key": "a", "flags": flags, "value": ""}])) == [Record("a", b"", flags=1)]
+
+
+@pytest.mark.parametrize("filler", ["1,", "1,\n"])
+def test_only_a_single_value_is_limited_in_size(filler: str, monkeypatch) -> None:
+    monkeypatch.setattr(export_file, "_CHUNK_CHARACTERS", 50)
+    monkeypatch.setattr(export_file, "MAX_RECORD_CHARACTERS", 200)
+    assert len(read(json.dumps([{"key": "a", "flags": 0, "value": ""}] * 100))) == 100
+    with pytest.raises(BadFile, match="more than 200 characters"):
+        read('{"data":[' + filler * 200)
+
+
 def test_an_empty_result_has_no_keys() -> None:
     assert read('{"header":{"revision":1}}') == read("[]") == []
 
@@ -69,6 +86,12 @@ def test_an_empty_result_has_no_keys() -> None:
         (OWN.replace('"version":1', '"version":2'), "upgrade raftlog"),
         (OWN.replace('"version":1', '"version":"1"'), "must be an integer"),
         (OWN.partition("\n")[2], "header line before it is missing"),
+        (OWN.replace("app/", r"app/\ud800x"), "line 2, column 1: .* half of a surrogate pair"),
+        (OWN.replace("app/", r"app/\\\uDCFF"), "line 2, column 1: .* half of a surrogate pair"),
+        (OWN.replace("/wAK", "/w\nAK"), "line 3, column 1: .* wrapped the lines"),
+        (ETCD.replace('"Ymlu"', "ä" * 41), "line 1, column 64: .* not valid JSON"),
+        (CONSUL + '[{"key":', "truncated"),
+        (CONSUL + "[", "truncated"),
         ("app/a\nhello\n", "-w json"),
         pytest.param("[" * 100_000, "not an export", id="nested"),
     ],
