@@ -11,6 +11,7 @@ from typing import Final
 
 import click
 import msgspec
+import psutil
 import uvloop
 
 from bench.cluster import wait_for_status
@@ -199,8 +200,7 @@ class Cluster(Store):
         return next(address for address, node in statuses.items() if node.groups[0].leader != node.node_id)
 
     def _written(self, address: str) -> int:
-        counters = pathlib.Path(f"/proc/{self.nodes.pid_of(address)}/io").read_text()
-        return int(counters.partition("wchar:")[2].split()[0])
+        return psutil.Process(self.nodes.pid_of(address)).io_counters().write_chars
 
     def _files(self, node: str) -> list[pathlib.Path]:
         return [path for path in self._directory.glob(f"{node}/**/*") if path.is_file()]

@@ -1,4 +1,4 @@
-"""Runs a benchmark's child processes, exchanges lines of text with them, and reads their resource use from /proc."""
+"""Runs a benchmark's child processes, exchanges lines of text with them, and reads their resource use."""
 
 import asyncio
 import gc
@@ -13,13 +13,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Self
 
+import psutil
 import uvloop
 
 START_SECONDS = 60.0
 STOP_SECONDS = 30.0
 SWITCH_SECONDS = 0.0005
 """The GIL switch interval. With Python's default of 5 ms, a thread that has synced waits too long for the GIL."""
-_TICK = os.sysconf("SC_CLK_TCK")
 
 
 class ChildFailed(Exception):
@@ -168,10 +168,12 @@ class Cpu:
 
 def cpu_used(pid: int) -> Cpu:
     """Return the CPU time that a process has used so far."""
-    process = pathlib.Path(f"/proc/{pid}")
-    threads = {thread.name: _wakings(thread) for thread in process.glob("task/*")}
-    times = _seconds(process / "stat"), _seconds(process / "task" / str(pid) / "stat")
-    return Cpu(*times, sum(threads.values()), threads[str(pid)])
+    process = psutil.Process(pid)
+    times, loop = process.cpu_times(), next(thread for thread in process.threads() if thread.id == pid)
+    wakings = {thread.name: _wakings(thread) for thread in pathlib.Path(f"/proc/{pid}").glob("task/*")}
+    return Cpu(
+        times.user + times.system, loop.user_time + loop.system_time, sum(wakings.values()), wakings[str(pid)]
+    )
 
 
 def _wakings(thread: pathlib.Path) -> int:
@@ -183,8 +185,8 @@ def _wakings(thread: pathlib.Path) -> int:
 
 def children_cpu_seconds(pid: int) -> float:
     """Return the CPU seconds used by a process's terminated children."""
-    fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[13]) + int(fields[14])) / _TICK
+    times = psutil.Process(pid).cpu_times()
+    return times.children_user + times.children_system
 
 
 def peak_memory(pid: int) -> int:
@@ -196,42 +198,36 @@ def peak_memory(pid: int) -> int:
 def family_use(pid: int) -> tuple[float, int]:
     """Return the CPU seconds and the resident bytes of a process and its descendants. Ended ones count their time."""
     seconds, resident = 0.0, 0
-    with suppress(OSError):
-        seconds = _seconds(pathlib.Path(f"/proc/{pid}/stat")) + children_cpu_seconds(pid)
-        resident = int(_first_line(f"/proc/{pid}/statm").split()[1]) * os.sysconf("SC_PAGE_SIZE")
-        for children in pathlib.Path(f"/proc/{pid}").glob("task/*/children"):
-            for more_seconds, more_resident in map(family_use, map(int, children.read_text().split())):
-                seconds, resident = seconds + more_seconds, resident + more_resident
+    for process in _family(pid):
+        with suppress(psutil.NoSuchProcess):
+            times = process.cpu_times()
+            seconds += times.user + times.system + times.children_user + times.children_system
+            resident += process.memory_info().rss
     return seconds, resident
 
 
 def family_memory(pid: int) -> int:
     """Return the bytes of memory of a process and its descendants. Pages that processes share count in proportion."""
     size = 0
-    with suppress(OSError, IndexError):
-        size = (
-            int(pathlib.Path(f"/proc/{pid}/smaps_rollup").read_text().partition("Pss:")[2].split()[0]) << 10
-        )
-        for children in pathlib.Path(f"/proc/{pid}").glob("task/*/children"):
-            size += sum(map(family_memory, map(int, children.read_text().split())))
+    for process in _family(pid):
+        with suppress(psutil.Error):
+            size += process.memory_full_info().pss
     return size
 
 
 def host_cpu_seconds() -> tuple[float, float]:
     """Return the host's busy and total CPU seconds since boot. Time stolen by the hypervisor counts as busy."""
-    user, nice, system, idle, waiting, *others = map(int, _first_line("/proc/stat").split()[1:9])
-    busy = user + nice + system + sum(others)
-    return busy / _TICK, (busy + idle + waiting) / _TICK
+    times = psutil.cpu_times()
+    total = sum(times) - times.guest - times.guest_nice  # guests count as user time too
+    return total - times.idle - times.iowait, total
 
 
-def _first_line(file: str) -> str:
-    with open(file) as lines:
-        return lines.readline()
-
-
-def _seconds(stat: pathlib.Path) -> float:
-    fields = stat.read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / _TICK
+def _family(pid: int) -> list[psutil.Process]:
+    try:
+        process = psutil.Process(pid)
+        return [process, *process.children(recursive=True)]
+    except psutil.NoSuchProcess:
+        return []
 
 
 async def wait_for_stdin_eof() -> None:

@@ -110,7 +110,8 @@ class Store(Subject):
         """Sample the memory of each node with its child processes, until cancelled."""
         while True:
             for pid in list(self.nodes.processes.values()):
-                if family_use(pid)[1] > self._peak:  # far cheaper, but counts the pages of a fork twice
+                _, resident = await asyncio.to_thread(family_use, pid)
+                if resident > self._peak:  # far cheaper, but counts the pages of a fork twice
                     self._peak = max(self._peak, await asyncio.to_thread(family_memory, pid))
             await asyncio.sleep(0.25)
 

@@ -17,6 +17,8 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
+lazy import psutil
+
 _MIN_STACK_BYTES = 256 << 20
 """Twice what SQLite 3.40 needs for the deepest value that fits into a command. Only touched pages use memory."""
 _MAX_STACK_BYTES = 3 << 30
@@ -43,10 +45,10 @@ def memory_use() -> MemoryUse:
 
 
 def resident_bytes() -> int:
-    """Return the resident bytes of this process. Without `/proc`, the peak counts."""
+    """Return the resident bytes of this process."""
     try:
-        return int(Path("/proc/self/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    except OSError:
+        return psutil.Process().memory_info().rss
+    except OSError, psutil.Error:  # no file descriptor is free, which must not stop a node: use the peak
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 

@@ -5,7 +5,6 @@ A single sample says little, because a storm or a large request needs resources 
 floor once, and then stays level.
 """
 
-import os
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import pairwise
@@ -13,6 +12,7 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 import msgspec
+import psutil
 
 Resource = Literal["descriptors", "threads", "memory"]
 WINDOWS = 4
@@ -89,13 +89,15 @@ def trends(program: str, samples: Sequence[Sample]) -> list[Trend]:
 
 
 def take_sample(pid: int, *, time: float, writes: int) -> Sample:
-    """Read a process's resources from /proc. Raises ProcessLookupError if the process has ended."""
+    """Read a process's resources. Raises ProcessLookupError if the process has ended."""
     try:
-        descriptors, status = len(os.listdir(f"/proc/{pid}/fd")), _status(pid)
-        memory = (status["RssAnon"] + status.get("VmSwap", 0)) << 10
-    except OSError, KeyError:  # a zombie has a status without memory
+        process = psutil.Process(pid)
+        descriptors, threads, memory = process.num_fds(), process.num_threads(), process.memory_full_info()
+    except psutil.Error:
         raise ProcessLookupError(pid) from None
-    return Sample(time, writes, descriptors, status["Threads"], memory)
+    if not memory.rss:  # a zombie
+        raise ProcessLookupError(pid)
+    return Sample(time, writes, descriptors, threads, memory.rss - memory.shared + memory.swap)
 
 
 def peak_memory(pid: int, *, reset: bool = False) -> int:
@@ -107,12 +109,7 @@ def peak_memory(pid: int, *, reset: bool = False) -> int:
     if reset:
         with suppress(OSError):  # some sandboxes lack this file
             Path(f"/proc/{pid}/clear_refs").write_text("5")
-    try:
-        return _status(pid)["VmHWM"] << 10
-    except OSError, KeyError:
+    try:  # psutil lacks this figure
+        return int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0]) << 10
+    except OSError, IndexError:  # a zombie has a status without memory
         raise ProcessLookupError(pid) from None
-
-
-def _status(pid: int) -> dict[str, int]:
-    rows = (line.split() for line in Path(f"/proc/{pid}/status").read_text().splitlines())
-    return {row[0].rstrip(":"): int(row[1]) for row in rows if row[1:] and row[1].isdecimal()}

@@ -12,6 +12,8 @@ import sys
 import sysconfig
 import time
 
+import psutil  # noqa: F401  it knows only real platforms
+
 sysconfig.get_config_vars()  # they are found by the platform's name
 sys.platform = "not-linux"
 for module, names in (
