@@ -72,6 +72,7 @@ from raftlog.util.aliases import former_keywords
 from raftlog.util.clock import Clock
 from raftlog.util.event_loop import future_of_callback
 from raftlog.util.failpoints import INERT, FailpointError, Failpoints
+from raftlog.util.private_files import FOLDER_MODE
 
 T = TypeVar("T")
 Decide = Callable[[Raft, Micros], T]
@@ -437,7 +438,7 @@ class Node:
         """
         context = GroupContext(self, group)
         if context.scratch is not None:
-            context.scratch.mkdir(mode=0o700, exist_ok=True)
+            context.scratch.mkdir(mode=FOLDER_MODE, exist_ok=True)
         replica = self._replicas[group] = Replica(
             context,
             node=self._id,

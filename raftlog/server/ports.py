@@ -37,6 +37,7 @@ from raftlog.transport.tls_reload import OutgoingTls
 from raftlog.upgrade.stored_codes import StoredCodes
 from raftlog.util import hash_seed
 from raftlog.util.clock import Clock
+from raftlog.util.private_files import FOLDER_MODE
 from raftlog.util.process_limits import MemoryUse, memory_use
 
 T = TypeVar("T")
@@ -86,7 +87,7 @@ class Ports:
             return None
         scratch = folder / "scratch"
         shutil.rmtree(scratch, ignore_errors=True)
-        scratch.mkdir(mode=0o700, exist_ok=True)
+        scratch.mkdir(mode=FOLDER_MODE, exist_ok=True)
         return scratch
 
     def sources_folder(self, folder: Path | None) -> Path | None:

@@ -43,6 +43,7 @@ from raftlog.upgrade.report import describe
 from raftlog.upgrade.schema import Schema
 from raftlog.upgrade.source_store import CodeUnusable, load_stored_class
 from raftlog.util import hash_seed
+from raftlog.util.private_files import FOLDER_MODE
 from raftlog.util.process_exit import exit_despite_threads
 from raftlog.util.text import describe_error
 from raftlog.util.worker import ParentProcess, Worker, WorkerEnded, load_machine_factory
@@ -519,7 +520,7 @@ def _scratch(spec: VersionSpec) -> Path | None:
     """Return the scratch folder, which the node empties at startup, or None if it cannot be created."""
     folder = Path(spec.directory) / "scratch"
     with suppress(OSError):
-        folder.mkdir(mode=0o700, exist_ok=True)
+        folder.mkdir(mode=FOLDER_MODE, exist_ok=True)
         return folder
     return None
 

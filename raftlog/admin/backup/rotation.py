@@ -18,6 +18,7 @@ from raftlog.core.ids import ClusterId, Index, Micros
 from raftlog.storage.local_disk import sync_directory
 from raftlog.util.clock import Clock
 from raftlog.util.failpoints import INERT, Failpoints
+from raftlog.util.private_files import FOLDER_MODE
 
 _UNCHECKED = "unchecked"
 """The file name of a backup until it is verified. The name is fixed, so crashes leave at most one such file."""
@@ -49,7 +50,7 @@ class BackupFolder:
         """
         assert keep > 0, "the newest backup always stays"
         try:
-            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            folder.mkdir(mode=FOLDER_MODE, parents=True, exist_ok=True)
         except OSError as error:
             raise CannotWrite(f"{folder} cannot be made: {error.strerror}") from error
         self._folder = folder

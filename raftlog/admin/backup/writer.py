@@ -29,6 +29,7 @@ from raftlog.storage.snapshots.manifest import SnapshotPart, encode_manifest
 from raftlog.storage.snapshots.writer import SnapshotWriter
 from raftlog.util.failpoints import INERT, Failpoints
 from raftlog.util.fsync import sync_file
+from raftlog.util.private_files import FOLDER_MODE
 
 PROVISIONAL_SUFFIX = ".new"
 
@@ -289,7 +290,7 @@ def scratch_folder(backup: Path) -> Iterator[Path]:
     folder = backup.with_name(backup.name + ".state")
     shutil.rmtree(folder, ignore_errors=True)  # left by a process that was killed
     try:
-        folder.mkdir(mode=0o700)  # as private as the backup
+        folder.mkdir(mode=FOLDER_MODE)  # as private as the backup
         yield folder
     finally:
         shutil.rmtree(folder, ignore_errors=True)

@@ -14,7 +14,7 @@ from urllib.parse import unquote, urlsplit
 from raftlog.archive.errors import ArchiveError, FileMissing, StoreFailed
 from raftlog.storage.local_disk import sync_directory
 from raftlog.util.fsync import sync_file
-from raftlog.util.private_files import private_opener
+from raftlog.util.private_files import FOLDER_MODE, private_opener
 from raftlog.util.stray_files import is_stray
 
 _UNFINISHED = ".unfinished-"
@@ -176,7 +176,7 @@ class DirectoryStore:
 def _make_folder(folder: Path) -> None:
     if not folder.is_dir():
         _make_folder(folder.parent)
-        folder.mkdir(mode=0o700, exist_ok=True)
+        folder.mkdir(mode=FOLDER_MODE, exist_ok=True)
         sync_directory(folder.parent)
 
 

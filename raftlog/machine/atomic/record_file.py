@@ -23,6 +23,7 @@ from raftlog.machine.saving import scratch_space
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.util import free_space
 from raftlog.util.fsync import sync_path
+from raftlog.util.private_files import FOLDER_MODE
 from raftlog.util.resource_errors import is_passing_shortage
 
 SUFFIX: Final = ".rows"
@@ -211,7 +212,7 @@ class RecordFile:
     def _create(self, make: Callable[[Path], None]) -> None:
         """Let `make` create the file under an unused name."""
         assert self._folder is not None, "a file in memory has no name"
-        self._folder.mkdir(mode=0o700, exist_ok=True)  # its name invites cleanup jobs
+        self._folder.mkdir(mode=FOLDER_MODE, exist_ok=True)  # its name invites cleanup jobs
         while not self.path:
             path = self._folder / f"{next(_numbers)}{SUFFIX}"
             with suppress(FileExistsError):

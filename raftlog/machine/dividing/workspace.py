@@ -19,6 +19,7 @@ from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_kinds import Preparation, access_to
 from raftlog.machine.state_machine import StateMachine
+from raftlog.util.private_files import FOLDER_MODE
 
 Pieces: TypeAlias = Collection[bytes | SharedFile]
 """A snapshot's stream. It has files only in a workspace with a preparation."""
@@ -158,7 +159,7 @@ def _new_folder(parent: Path) -> Path:
     """Create a folder whose name needs no entropy, which a simulation would reject."""
     while True:
         with suppress(FileExistsError):
-            (folder := parent / f"split-{next(_folder_numbers)}").mkdir(mode=0o700)
+            (folder := parent / f"split-{next(_folder_numbers)}").mkdir(mode=FOLDER_MODE)
             return folder
 
 

@@ -17,6 +17,7 @@ from urllib.parse import quote
 
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.util.fsync import write_in_steps
+from raftlog.util.private_files import FOLDER_MODE
 
 CHUNK_BYTES = 1 << 20
 """The size of a snapshot chunk in bytes; a multiple of every page size."""
@@ -81,7 +82,7 @@ def keep_temporary_files_in(folder: Path, connection: sqlite3.Connection) -> Non
 
 def new_file(folder: Path) -> Path:
     """Create an empty file with a unique name in `folder`."""
-    folder.mkdir(mode=0o700, exist_ok=True)  # its name invites cleanup jobs
+    folder.mkdir(mode=FOLDER_MODE, exist_ok=True)  # its name invites cleanup jobs
     descriptor, name = tempfile.mkstemp(suffix=".db", dir=folder)
     os.close(descriptor)
     return Path(name)

@@ -17,6 +17,7 @@ import msgspec
 from msgspec import inspect as shapes
 
 from raftlog.machine.values.nodes import OBJECT_TYPES, children, classes_of, has_node, unwrapped, walk_type
+from raftlog.machine.values.object_fields import set_field
 from raftlog.machine.values.validation import InvalidValue
 from raftlog.util.units import parse_duration, unit_needed
 
@@ -156,7 +157,7 @@ def _to_timedelta(duration: Any, name: str) -> Any:
     if isinstance(duration, str):
         with suppress(ValueError):  # ISO 8601, which may be negative
             return msgspec.convert(duration, timedelta)
-        return timedelta(seconds=parse_duration(duration, unit=None))
+        return _parse_timedelta(duration)
     return duration
 
 
@@ -227,7 +228,7 @@ def _map_fields(fields: Sequence[tuple[str, _Mapper]], value: Any, convert: _Con
         return copy.replace(value, **changes)  # type: ignore[arg-type]
     changed = copy.copy(value)
     for name, new in changes.items():
-        object.__setattr__(changed, name, new)  # the class may be frozen
+        set_field(changed, name, new)
     return changed
 
 
@@ -244,7 +245,7 @@ def with_decodable_durations(node: shapes.Type, content: bytes, default: object 
     if isinstance(node, shapes.TimeDeltaType):
         with suppress(ValueError, OverflowError):
             if not (text := msgspec.json.decode(content, type=str)).startswith("P"):
-                return msgspec.json.encode(timedelta(seconds=parse_duration(text, unit=None)))
+                return msgspec.json.encode(_parse_timedelta(text))
         return content
     if is_duration(node):
         data = msgspec.json.decode(content)
@@ -288,6 +289,10 @@ def _fits(node: shapes.Type, content: bytes) -> bool:
             return bool(tag == node.tag)
         case data:
             return isinstance(data, dict) and data.get(node.tag_field) == node.tag
+
+
+def _parse_timedelta(text: str) -> timedelta:
+    return timedelta(seconds=parse_duration(text, unit=None))
 
 
 def _parse_milliseconds(text: str) -> int:

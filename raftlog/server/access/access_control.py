@@ -16,8 +16,9 @@ import msgspec
 from raftlog.core.entry import OWN_NODE, AuthenticatedCommand, Command
 from raftlog.core.topology import machine_name_in
 from raftlog.machine.builtin.sessions import Sessions
+from raftlog.machine.call_signatures import name_in
 from raftlog.machine.calls import method_named
-from raftlog.machine.method import Method, read_call_name
+from raftlog.machine.method import Method
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_machine import GROUPS, MACHINE, PAGE_QUERY, SESSIONS, StateMachine
 from raftlog.machine.typed_machine import Machine
@@ -286,22 +287,14 @@ class OwnNodePermit(Permit):
 def is_only_for_nodes(kind: type[StateMachine] | None, bodies: Iterable[bytes]) -> bool:
     """Return whether any encoded command is among the class's `commands_only_for_nodes`, which need `admin`."""
     names = getattr(kind, "commands_only_for_nodes", ())
-    return bool(names) and any(_name_in(body) in names for body in bodies)
+    return bool(names) and any(name_in(body) in names for body in bodies)
 
 
 def reveals_stored_data(number: int, query: bytes) -> bool:
     """Return whether a built-in query can show data that the class's own queries and events do not return."""
     if number == MACHINE:
-        return _PAGE_QUERY in query and _name_in(query) == PAGE_QUERY  # the search is faster than decoding
+        return _PAGE_QUERY in query and name_in(query) == PAGE_QUERY  # the search is faster than decoding
     return number not in _READABLE_TABLES
-
-
-def _name_in(body: bytes) -> str:
-    """Return a call's method name. The arguments are skipped, so a malformed extra argument cannot hide the name."""
-    try:
-        return read_call_name(body).wire_id
-    except USER_ERRORS:
-        return ""
 
 
 def _shorten(roles: str) -> str:
