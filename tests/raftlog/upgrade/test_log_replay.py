@@ -225,6 +225,15 @@ def test_another_environment_is_an_error_before_the_last_record_and_a_doubt_afte
         replay.apply(entries[-1])
 
 
+@pytest.mark.parametrize("library, doubts", [("psutil", 0), ("numpy", 1)])
+def test_a_library_that_raftlog_now_requires_is_no_reason_for_doubt(
+    classes, tmp_path, library, doubts
+) -> None:
+    replay = replay_with(classes["one"], tmp_path, runtime={"raftlog": "2"})
+    results_of(replay, Log(classes["one"], **{library: "1.0"}).add(1).entries)
+    assert len(replay.doubts) == doubts
+
+
 def test_another_release_is_no_reason_for_doubt(classes, tmp_path) -> None:
     replay = replay_with(classes["one"], tmp_path, runtime={"raftlog": "2"})
     assert (results_of(replay, Log(classes["one"], raftlog="1").add(1).entries), replay.doubts) == ([1], [])
