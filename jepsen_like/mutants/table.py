@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from jepsen_like.mutants.mutant import Mutant
+from raftlog.util.text import decode_text
 
 DEFAULT_TABLE_PATH = Path("tests/mutation/mutants.toml")
 """The path of the table of mutants, relative to the root of a checkout."""
@@ -90,7 +91,7 @@ def read_table(path: Path) -> Table:
         ValueError: the file is not a valid table of mutants.
     """
     try:
-        content = tomllib.loads(path.read_text(encoding="utf-8"))
+        content = tomllib.loads(decode_text(path.read_bytes()))
         traps, stories = content.pop("traps", None), content.pop("stories", "")
         impossible = content.pop("impossible", {})
         common = {"class": content.pop("class")} if "class" in content else {}
@@ -123,4 +124,4 @@ def _trimmed(row: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _rows(path: Path) -> dict[str, Trap]:
-    return msgspec.convert(tomllib.loads(path.read_text(encoding="utf-8")), dict[str, Trap])
+    return msgspec.convert(tomllib.loads(decode_text(path.read_bytes())), dict[str, Trap])

@@ -31,8 +31,10 @@ def _data_directory(words: Sequence[str]) -> str:
         return directory
     import tomllib
 
+    from raftlog.util.text import decode_text
+
     with suppress(OSError, ValueError, RecursionError), open(config, "rb") as file:
-        settings = tomllib.load(file)
+        settings = tomllib.loads(decode_text(file.read()))
         return str(settings.get("data-dir") or settings.get("data_dir") or "")
     return ""
 

@@ -1,4 +1,4 @@
-"""Text helpers: decoding files in the encodings that editors use, and formatting untrusted text and exceptions."""
+"""Text helpers: decoding text files, and formatting untrusted text and exceptions."""
 
 import codecs
 import errno
@@ -23,8 +23,6 @@ _BYTE_ORDER_MARKS: Final = (
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
-_SAMPLE_BYTES: Final = 4096
-"""The number of bytes at the start of a file that are used to detect its encoding."""
 _ESCAPE: Final = "raftlog.escape"
 _UNREADABLE: Final = re.compile("[\0\udc00-\udcff]")
 _LINE_END: Final = re.compile("\r\n?|\n")
@@ -90,35 +88,16 @@ def encoding_by_mark(content: bytes) -> str | None:
     return next((encoding for mark, encoding in _BYTE_ORDER_MARKS if content.startswith(mark)), None)
 
 
-def detect_encoding(start: bytes) -> str:
-    """Detect the encoding from a file's first bytes: by byte-order mark, else UTF-16 by its zero bytes, else UTF-8."""
-    if (encoding := encoding_by_mark(start)) is not None:
-        return encoding
-    start = start[: _SAMPLE_BYTES // 2 * 2]
-    for encoding, high, low in (
-        ("utf-16-le", start[1::2], start[::2]),
-        ("utf-16-be", start[::2], start[1::2]),
-    ):
-        # Latin characters and line ends are frequent in every text; a stray zero byte in UTF-8 is not.
-        has_many_zeros = high.count(0) > max(low.count(0), len(high) // 20)
-        if has_many_zeros and (high.startswith(b"\0") or "\n" in start.decode(encoding, "ignore")):
-            return encoding
-    return "utf-8"
-
-
 def decode_text(content: bytes) -> str:
-    """Decode a file's content as UTF-8, UTF-16 or UTF-32, and remove any byte-order mark.
-
-    UTF-32 is recognised only by its mark. Legacy encodings such as Latin-1 are rejected, because they cannot be
-    detected reliably.
+    """Decode a file's content as UTF-8, or as the UTF-16 or UTF-32 that its byte-order mark names. Remove the mark.
 
     Example:
         script = decode_text(Path("schema.sql").read_bytes())
 
     Raises:
-        NotText: the content is not valid in the detected encoding, or contains a zero character.
+        NotText: the content is not valid in that encoding, or contains a zero character.
     """
-    encoding = detect_encoding(content)
+    encoding = encoding_by_mark(content) or "utf-8"
     text = content.decode(encoding, _ESCAPE)
     _check(text, encoding)
     return text
@@ -132,8 +111,7 @@ def read_lines(file: BinaryIO, encoding: str | None = None, longest: int = -1) -
             rows = list(csv.reader(read_lines(file)))
 
     Args:
-        encoding: the encoding to use unless the file's bytes show a different one. By default it is detected as in
-            `decode_text`.
+        encoding: the encoding of a file without a byte-order mark. The default is UTF-8.
         longest: lines with more characters than this are yielded in pieces. -1 means no limit.
 
     Raises:
@@ -141,8 +119,7 @@ def read_lines(file: BinaryIO, encoding: str | None = None, longest: int = -1) -
         LookupError: `encoding` is not a known encoding.
     """
     file.seek(0)
-    start = file.read(_SAMPLE_BYTES if encoding is None else MAX_SETTINGS_FILE_BYTES)
-    encoding = detect_encoding(start) if encoding is None or _contradicts(start, encoding) else encoding
+    encoding = encoding_by_mark(file.read(4)) or encoding or "utf-8"
     file.seek(0)
     text, number = io.TextIOWrapper(file, encoding, _ESCAPE, newline=""), 1
     try:
@@ -155,18 +132,6 @@ def read_lines(file: BinaryIO, encoding: str | None = None, longest: int = -1) -
             text.detach()
 
 
-def _contradicts(start: bytes, encoding: str) -> bool:
-    """Return whether a file's first bytes show that it is not in `encoding`.
-
-    Non-ASCII text in a single-byte encoding is practically never valid UTF-8.
-    """
-    if detect_encoding(start) != "utf-8" or codecs.lookup(encoding).name == "utf-16":
-        return True
-    is_single_byte = len(bytes(range(128, 256)).decode(encoding, "replace")) == 128
-    text, _ = codecs.utf_8_decode(start, _ESCAPE)  # ignores a truncated last character
-    return is_single_byte and not text.isascii() and _UNREADABLE.search(text) is None
-
-
 def _check(text: str, encoding: str, line: int = 1) -> None:
     """Raise `NotText` if decoded text has undecodable bytes or a zero character. `line` is its first line number."""
     if text.isascii() and "\0" not in text:
@@ -177,7 +142,9 @@ def _check(text: str, encoding: str, line: int = 1) -> None:
     name = encoding.removesuffix("-sig").upper()
     byte = ord(match[0]) & 0xFF
     description = (
-        f"bytes that are not {name} ({byte:#04x})" if match[0] != "\0" else "a zero byte, which no text has"
+        f"bytes that are not {name} ({byte:#04x})"
+        if match[0] != "\0"
+        else "a zero byte, as in binary data or in UTF-16 without a byte-order mark"
     )
     raise NotText(line + len(earlier_lines), len(line_start) + 1, description)
 

@@ -7,7 +7,7 @@ import zlib
 from typing import Final
 
 from jepsen_like.check.errors import Unreadable
-from raftlog.util.text import NotText, decode_text, detect_encoding
+from raftlog.util.text import NotText, decode_text
 
 MAX_BYTES: Final = 1 << 28
 """The max size of an uncompressed history.
@@ -33,8 +33,7 @@ def to_utf8(content: bytes) -> bytes:
     """
     if content.startswith(_GZIP_MAGIC):
         content = _gunzip(content)
-    encoding = detect_encoding(content)
-    if encoding == "utf-8" and _is_log(content):
+    if _is_log(content):
         return content
     try:
         text = decode_text(content)
@@ -42,9 +41,7 @@ def to_utf8(content: bytes) -> bytes:
         raise Unreadable(
             f"line {error.line}", f"expected text, found {error.found}: save it as UTF-8"
         ) from error
-    if "\r" in text and "\n" not in text:
-        return text.replace("\r", "\n").encode()
-    return content if encoding == "utf-8" else text.encode()
+    return (text if "\n" in text else text.replace("\r", "\n")).encode()
 
 
 def text_of(content: bytes) -> str:

@@ -23,7 +23,7 @@ def test_control_characters_are_escaped(text: str, shown: str) -> None:
     assert printable(text).encode()
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
 @pytest.mark.parametrize("text", ["name = 'Zoë'\r\nx", "имя\r你一\n" * 2000, "", "\n"])
 def test_a_file_is_read_as_it_was_saved(encoding: str, text: str) -> None:
     assert decode_text(text.encode(encoding)) == text
@@ -41,7 +41,8 @@ def test_a_file_is_read_as_it_was_saved(encoding: str, text: str) -> None:
         (b"a = 1\0", "line 1 has a zero byte", 6),
         (b"a = 1\r\n\0\0", "line 2 has a zero byte", 1),
         (b"\xff\xfea", "line 1 has bytes that are not UTF-16 (0x61)", 1),
-        ("a\nb".encode("utf-16-le") + b"\0\xd8c\0", "line 2 has bytes that are not UTF-16-LE", 2),
+        ("\ufeffa\nb".encode("utf-16-be") + b"\xd8\0\0c", "line 2 has bytes that are not UTF-16", 2),
+        ("a\nb".encode("utf-16-le"), "UTF-16 without a byte-order mark: save it as UTF-8", 2),
     ],
 )
 def test_undecodable_text_is_refused_with_its_place(content: bytes, why: str, column: int) -> None:
@@ -51,12 +52,12 @@ def test_undecodable_text_is_refused_with_its_place(content: bytes, why: str, co
         assert refused.value.column == column
 
 
-def test_a_declared_encoding_yields_to_what_the_bytes_show() -> None:
+def test_a_declared_encoding_yields_to_a_byte_order_mark() -> None:
     def read(content: bytes, encoding: str) -> str:
         return "".join(read_lines(BytesIO(content), encoding))
 
     assert read("Köln".encode("cp1252"), "cp1252") == "Köln"
-    for written in ("utf-8", "utf-8-sig", "utf-16", "utf-16-be"):
+    for written in ("utf-8-sig", "utf-16"):
         assert (
             read("Köln\n".encode(written), "cp1252") == read("Köln\n".encode(written), "utf-16") == "Köln\n"
         )

@@ -27,7 +27,6 @@ CLEAN = _fields(FORMATS["jsonl"](LINES))
     [
         TEXT.encode("utf-8-sig"),
         TEXT.encode("utf-16"),
-        TEXT.encode("utf-16-le"),
         gzip.compress(LINES),
         TEXT.replace("\n", "\r\n").encode(),
         TEXT.replace("\n", "\r").encode(),
@@ -41,7 +40,6 @@ CLEAN = _fields(FORMATS["jsonl"](LINES))
     ids=[
         "mark",
         "utf-16",
-        "unmarked",
         "gzip",
         "crlf",
         "cr",
@@ -63,6 +61,7 @@ def test_json_is_read_in_every_encoding_and_layout(content: bytes) -> None:
     [
         ('{"process": "Zoë"}'.encode("latin-1"), "line 1", r"UTF-8 \(0xeb\): save it as UTF-8"),
         (LINES + b"\0", f"line {len(EVENTS) + 1}", "a zero byte"),
+        (TEXT.encode("utf-16-le"), "line 1", "UTF-16 without a byte-order mark"),
         (gzip.compress(LINES)[:-20], "the file", "a damaged one"),
         (b'[{"process": 0,\n "type": }]', "line 2", "Expecting value"),
         (b"[" * 100_000, "the file", "Stack overflow"),
