@@ -53,13 +53,13 @@ Results: --json prints a list with the `columns`, `rows`, `changes` and `last_id
 
 --csv prints each result with a header, in UTF-8, and an empty line between results. NULL is an empty cell, but a row
 of only NULL begins with \\N. An empty text is "", a text that looks like a number is quoted, and a blob is x'00ff'.
-Text that a spreadsheet would evaluate, such as =1+1, gets a leading apostrophe, which `.import` removes again. CSV
-has one type for each column, and no infinity: `.dump` also keeps those values, and the schema.
+Text that a spreadsheet would evaluate, such as =1+1, gets a leading apostrophe, which `.import` removes again. Infinity
+is 9.0e+999. A column that mixes numbers with other types has its name in quotes, so that `.import` keeps each value.
 
 Writes wait for the write lock of an open transaction, and go ahead without the lock after 70 seconds. Consecutive
 writes may be sent in one request. If its response is lost, the shell names these statements: all or none have run.
 
-Scripts may be in UTF-8 or UTF-16, and may have shell commands on lines of their own. Dumps from sqlite3, DB Browser,
+Scripts are UTF-8 or have a byte-order mark, and may have shell commands on lines of their own. Dumps from sqlite3, DB Browser,
 SQLiteStudio, DBeaver, phpLiteAdmin and rqlite work, and so does the SQL that Alembic and Django print. `vacuum` and
 pragmas such as `journal_mode` are skipped with a notice. A dump of an FTS5 table with content='' is rejected:
 use `raftlog backup import` for such a database.
@@ -79,15 +79,15 @@ Each of these parts of a script runs atomically, and is limited to 1 MB:
 
 CSV files for .import may use commas, semicolons, tabs or bars; a first line `sep=;` sets the separator. A title, a
 footer and rows of empty cells are skipped and reported. A row that may be either data or a total, or either the header
-or a title, is rejected with its line. For a file that is not UTF-8 or UTF-16, name the encoding:
+or a title, is rejected with its line. Unless the file is UTF-8 or has a byte-order mark, name the encoding:
 `.import stock.csv stock cp1252`.
 A new table gets integer, real or boolean columns where that preserves every value, and otherwise text columns:
 
 \b
 - 1,5 and 1.234,50 and 1'234.50 and 5.00- are numbers, if the column shows
   which character is the decimal separator.
-- 1,500 and 1.500 are ambiguous without other decimals, and stay text. In a
-  comma-separated file without decimal commas, 1.500 is 1.5.
+- 1,500 and 1.500 are 1.5 or 1500 if the file's other numbers show which.
+  A comma-separated file implies decimal points. Otherwise they are rejected.
 - 01067, 1E5, 50%, dates, very long numbers, and 3.9 with 3.10 stay text.
 - TRUE and FALSE, also in other languages, become 1 and 0.
 - An empty cell and \\N are null, as are NULL, NA and NaN among numbers.

@@ -23,11 +23,8 @@ BOOLEAN_PAIRS = tuple(frozenset(pair.split()) for pair in re.split(r"[|\n]", _BO
 BOOLEAN_ANSWERS = frozenset(["T", "F", "Y", "N", "YES", "NO", "ON", "OFF"])
 """Words that count as booleans only in a column that is declared as boolean."""
 _FALSE_WORDS = frozenset(["F", "N", "NO", "OFF", *re.findall(r" (\w+)", _BOOLEAN_WORDS)])
-FOOTER_WORDS = re.compile(
-    r"\b(?:copyright|confidential|created|generated|source|quelle|fuente|rows?|records?|total|sum|balance|summe|saldo|endsaldo|kontostand|solde)\b",
-    re.IGNORECASE,
-)
-"""Matches words that suggest a footer line below the table."""
+INFINITY = "9.0e+999"
+"""Infinity, as SQLite and `raftlog sql --csv` write it."""
 
 SHORT_INTEGER = re.compile(r"0|-?[1-9][0-9]{0,14}")
 """Matches integers that a float represents exactly."""
@@ -35,14 +32,14 @@ SIMPLE_REAL = re.compile(r"-?(?:0|[1-9][0-9]{0,9})\.(?:[0-9]{1,2}|[0-9]{4})")
 """Matches the most common reals. Three decimal places are excluded, because the point may separate thousands."""
 _NUMBER = re.compile(
     r"""[-+]?
-    (?:0|[1-9][0-9]*|[1-9][0-9]{0,2}([ .,'])[0-9]{3}(?:\1[0-9]{3})*|(?=[.,]))
+    (?:0|[1-9][0-9]*|[1-9][0-9]{0,2}([ \xa0.,'])[0-9]{3}(?:\1[0-9]{3})*|(?=[.,]))
     (?:([.,])([0-9]+))?
     ([eE][-+]?[0-9]+)?
     -?""",
     re.VERBOSE,
 )
-_PLAIN_CHARACTERS = str.maketrans("\u00a0\u2009\u202f\u2019\u2212", "   '-")
-"""Maps typographic spaces, apostrophes and minus signs to ASCII."""
+_PLAIN_CHARACTERS = str.maketrans("\u00a0\u2009\u202f\u2019\u2212", "\xa0\xa0\xa0'-")
+"""Maps typographic spaces to the no-break space, and apostrophes and minus signs to ASCII."""
 _THOUSANDS = re.compile(r"[-+]?[1-9][0-9]{0,2}[.,][0-9]{3}-?")
 """Matches ambiguous numbers such as 1,234, which have either a thousands separator or three decimal places."""
 _EXPONENT = re.compile(r"e[-+][0-9]+|E[-+][0-9]{2,}")
@@ -117,12 +114,18 @@ def is_true(cell: str) -> bool:
     return cell.strip().upper() not in _FALSE_WORDS
 
 
-@lru_cache(1 << 14)
 def kind_of(cell: str) -> CellKind:
     """Classify a cell by its text alone."""
+    return _kind_of(str(cell)) if len(cell) <= MAX_NUMBER_LENGTH else CellKind("text")
+
+
+@lru_cache(1 << 14)
+def _kind_of(cell: str) -> CellKind:
+    if not cell.strip():
+        return CellKind("missing")
     if SHORT_INTEGER.fullmatch(cell):
         return _INTEGER
-    if SIMPLE_REAL.fullmatch(cell) and not _MONTH.fullmatch(cell):
+    if (SIMPLE_REAL.fullmatch(cell) and not _MONTH.fullmatch(cell)) or cell.removeprefix("-") == INFINITY:
         return _REAL
     text = cell.strip().translate(_PLAIN_CHARACTERS)
     if (number_match := _NUMBER.fullmatch(text)) is None or (text[0] in "-+" and text[-1] == "-"):
@@ -140,8 +143,7 @@ def kind_of(cell: str) -> CellKind:
 
 def is_number(cell: str) -> bool:
     """Return whether a cell contains only a number, such as `12`, `007` or `1,5`."""
-    categories = ("integer", "long", "zeros", "real", "doubt")
-    return 0 < len(cell) <= MAX_NUMBER_LENGTH and kind_of(str(cell)).type in categories
+    return kind_of(cell).type in ("integer", "long", "zeros", "real", "doubt")
 
 
 def _keeps_value(text: str, style: NumberFormat) -> bool:

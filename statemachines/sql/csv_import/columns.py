@@ -4,12 +4,11 @@
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from statemachines.sql import Blob
 from statemachines.sql.csv_import.cells import (
     BOOLEAN_PAIRS,
-    MAX_NUMBER_LENGTH,
     MISSING_VALUES,
     SHORT_INTEGER,
     SIMPLE_REAL,
@@ -19,7 +18,8 @@ from statemachines.sql.csv_import.cells import (
     is_true,
     kind_of,
 )
-from statemachines.sql.csv_import.rows import BadCell, Quoted, Text, UnexpectedText
+from statemachines.sql.csv_import.notation import number_of
+from statemachines.sql.csv_import.rows import BadCell, Quoted, Text
 
 CellValue = None | int | float | str | Blob
 CellReader = Callable[[str], CellValue]
@@ -39,73 +39,63 @@ _REAL_TYPES = re.compile(r"(?!.*int).*(?:real|floa|doub)", re.IGNORECASE)
 class Column:
     """The kinds of cells in one column, and the type that follows from them."""
 
-    def __init__(self, name: str, number: int, declared: str | None) -> None:
+    def __init__(self, name: str, number: int, declared: str | None, *, may_be_mixed: bool) -> None:
         """Create a column. `number` counts from 1, and `declared` is the SQL type if the table already exists."""
         self.name = name
         self.number = number
         self._declared = declared
-        self.uses_decimal_point = False
-        """Whether the file uses the point as its decimal separator. Set after the whole file was read."""
-        self._kinds: dict[CellKind, tuple[int, str]] = {}
+        self._may_be_mixed = may_be_mixed
+        self._is_mixed = False
+        """Whether the name is marked as `notation` describes, and some cell is a number in that notation."""
+        self.file_format = NumberFormat("", "")
+        """The separators that the whole file proves, as `file_format` returns them."""
+        self.first_cells: dict[CellKind, tuple[int, str]] = {}
         self._places = set[int]()
         self._has_padding = False
         self._keeps_text = declared is None or _TEXT_TYPES.match(declared) is not None
         self._is_text = False
         self._has_bare_text = False
 
-    def add(self, cell: str, line: int, may_be_footer: Callable[[], bool]) -> None:
-        """Record the kind of a non-empty cell. `may_be_footer` says whether its row is placed or worded like a footer.
+    def add(self, cell: str, line: int) -> bool:
+        """Record the kind of a non-empty cell. Return whether it is the first text below only numbers or dates.
 
         Raises:
-            BadCell: the cell looks like a footer, or does not fit the declared type.
+            BadCell: the cell does not fit the declared type.
         """
+        if self._may_be_mixed and not self._is_mixed:
+            self._is_mixed = number_of(cell) is not None
         if self._is_text and (self._has_bare_text or isinstance(cell, Quoted)):
-            return  # nothing is left to learn
-        kind = kind_of(str(cell)) if len(cell) <= MAX_NUMBER_LENGTH else CellKind("text")
+            return False  # nothing is left to learn
+        kind, is_unexpected = kind_of(cell), False
         if not isinstance(cell, Quoted):
             self._has_bare_text |= kind.type == "text"
         elif kind.type == "missing" or (type(cell) is Text and self._keeps_text):
             kind = CellKind("text")
-        if kind not in self._kinds:
-            if kind.type == "text" and may_be_footer():
-                self._check_footer(cell, line)
-            self._kinds[kind] = line, cell
+        if kind not in self.first_cells:
+            if kind.type == "text" and self.types and not (self._declared is not None and self._keeps_text):
+                is_unexpected = self.types <= _NUMBER_KINDS | {"date"} and not self._is_mixed
+            self.first_cells[kind] = line, cell
             self._is_text = "text" in self.types and self._keeps_text
-        places = cell.rpartition(".")[2]
-        if kind.type in ("real", "doubt") and kind.decimal == "." and places.isdigit():
+        if (
+            kind.decimal == "."
+            and kind.type in ("real", "doubt")
+            and (places := cell.rpartition(".")[2]).isdigit()
+        ):
             self._places.add(len(places))
             self._has_padding |= len(places) > 1 and places.endswith("0")
         if self._declared and _NUMERIC_TEXT_TYPES.match(self._declared) and is_changed_by_sqlite(cell):
             raise self._mismatch_error(line, cell, "SQLite would convert it to a number")
-
-    def _check_footer(self, cell: str, line: int) -> None:
-        """Raise `UnexpectedText` if a text cell follows only numbers or dates, and so may start a footer."""
-        is_text = self._declared is not None and self._keeps_text
-        if self.types and self.types <= _NUMBER_KINDS | {"date"} and not is_text:
-            reason = f"{cell!r} is not like the cells above it: remove the line if it is a footer"
-            reason += f"; otherwise create the table first, with {self.name!r} as text"
-            raise UnexpectedText(line, self.number, reason)
-
-    def check_name(self, line: int) -> None:
-        """Raise `BadCell` if both the column's name and its cells are dates, which means that the header is missing."""
-        if (
-            self.types == {"date"}
-            and len(self.name) <= MAX_NUMBER_LENGTH
-            and kind_of(self.name).type == "date"
-        ):
-            raise BadCell(line, self.number, f"{self.name!r} is not a column name: add a header")
-
-    @property
-    def has_decimal_commas(self) -> bool:
-        """Whether some cell has a comma that can only be a decimal separator."""
-        return any(kind.type == "real" and kind.decimal == "," for kind in self._kinds)
+        return is_unexpected
 
     @property
     def kinds(self) -> frozenset[CellKind]:
-        """The kinds of all cells that are not missing."""
+        """The kinds of all cells that are not missing, with the ambiguities resolved that the file resolves."""
+        decimal, group = self.file_format
+        grouped = (CellKind("doubt", group), CellKind("weak", group=group)) if group else ()
+        kinds = (CellKind("integer", group=group) if kind in grouped else kind for kind in self.first_cells)
         return frozenset(
-            kind._replace(type="real") if self.uses_decimal_point and kind[:2] == ("doubt", ".") else kind
-            for kind in self._kinds
+            kind._replace(type="real") if kind[:2] == ("doubt", decimal) else kind
+            for kind in kinds
             if kind.type != "missing"
         )
 
@@ -126,9 +116,9 @@ class Column:
             return "integer"
         if categories == {"truth"} and self._has_booleans():
             return "boolean"
-        return (
-            "real" if "real" in categories and categories <= _NUMBER_KINDS and self._has_amounts() else "text"
-        )
+        if "real" in categories and categories <= _NUMBER_KINDS and self._has_amounts():
+            return "real"
+        return "" if self._is_mixed else "text"
 
     def _has_booleans(self) -> bool:
         """Return whether the boolean words are English, or are both words of one other language.
@@ -167,22 +157,26 @@ class Column:
             return None
         return NumberFormat(min(decimals, default="," if "." in groups else "."), min(groups, default=""))
 
-    def ambiguous_cell(self) -> str | None:
-        """Return an example cell if the column stays text although all its cells may be numbers, or else None."""
-        if self.type != "text" or not self.types or not self.types <= _NUMBER_KINDS:
-            return None
-        return min(place for kind, place in self._kinds.items() if kind.type not in ("integer", "missing"))[1]
-
     def reader(self, empty: CellValue) -> CellReader:
         """Return the function that converts the column's cells. `empty` is the value for `""` in a text column.
 
         Raises:
-            BadCell: the column's type would change the value of some cell.
+            BadCell: a number is ambiguous, or the column's type would change the value of some cell.
         """
+        style = self._style()
+        if (
+            style is None
+            and self._declared is None
+            and self.type == "text"
+            and self.types <= _NUMBER_KINDS - {"weak"}
+        ):
+            line, cell = max(place for kind, place in self.first_cells.items() if kind.decimal)
+            why = "write the column's numbers with one decimal separator and no thousands separators"
+            why += f", or create the table first, with {self.name!r} as text"
+            raise BadCell(line, self.number, f"{cell!r} can be read in more than one way: {why}")
         if _TEXT_TYPES.match(self.type) or _NUMERIC_TEXT_TYPES.match(self.type):
             return self._text_reader(empty)
-        style = self._style()
-        for kind, (line, cell) in self._kinds.items():
+        for kind, (line, cell) in self.first_cells.items():
             if (reason := self._mismatch_reason(kind, style)) is not None:
                 raise self._mismatch_error(line, cell, reason)
         return self._number_reader(style or NumberFormat())
@@ -209,10 +203,13 @@ class Column:
 
     def _text_reader(self, empty: CellValue) -> CellReader:
         missing = MISSING_VALUES if self.types and not self._has_bare_text else frozenset([r"\N"])
+        is_mixed = self._is_mixed and self.type.lower() in ("", "blob")
 
         def read(cell: str) -> CellValue:
             if isinstance(cell, Quoted):
                 return str(cell) or empty
+            if is_mixed and (number := number_of(cell)) is not None:
+                return number
             return None if not cell or cell.isspace() or cell in missing else cell
 
         return read
@@ -222,13 +219,15 @@ class Column:
         has_truths = self._has_booleans() or ("bool" in self.type.lower() and "text" not in self.types)
 
         def read(cell: str) -> CellValue:
+            if type(cell) is Text and not cell.strip():
+                return str(cell)
             if SHORT_INTEGER.fullmatch(cell):
                 return int(cell)
             if has_point and SIMPLE_REAL.fullmatch(cell):
                 return float(cell)
             if not cell or cell.isspace():
                 return None
-            kind = kind_of(str(cell)) if len(cell) <= MAX_NUMBER_LENGTH else CellKind("text")
+            kind = kind_of(cell)
             match kind.type:
                 case "integer" | "long" | "real" | "doubt" | "month" | "weak":
                     return style.read(cell)
@@ -240,3 +239,13 @@ class Column:
                     return str(cell)
 
         return read
+
+
+def file_format(columns: Sequence[Column], separator: str) -> NumberFormat:
+    """Return the decimal and thousands separators that a file's reals agree on. Either may be empty."""
+    reals = [kind for column in columns for kind in column.first_cells if kind.type == "real"]
+    decimals = {kind.decimal for kind in reals} - {""}
+    groups = {kind.group for kind in reals} - decimals - {"", " "}  # phone numbers have plain spaces too
+    if separator == ",":
+        decimals.add(".")
+    return NumberFormat(*(min(each) if len(each) == 1 else "" for each in (decimals, groups)))

@@ -7,7 +7,6 @@ import os
 import shutil
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import BinaryIO, NamedTuple
@@ -20,20 +19,27 @@ from rich.progress import Progress
 from raftlog import CallUnknown
 from raftlog.extend import BlockingCalls, printable
 from statemachines.sql import Blob, Sql, SqlError, Statement, Value, quoted
-from statemachines.sql.csv_import.cells import FOOTER_WORDS
-from statemachines.sql.csv_import.columns import CellReader, CellValue, Column
+from statemachines.sql.csv_import.cells import kind_of
+from statemachines.sql.csv_import.columns import CellReader, CellValue, Column, file_format
+from statemachines.sql.csv_import.footer import (
+    MAX_FOOTER_ROWS,
+    check_totals,
+    gap,
+    has_total_word,
+    is_worded_like_footer,
+)
 from statemachines.sql.csv_import.notation import BLOB
 from statemachines.sql.csv_import.rows import (
     MAX_ROW_SIZE,
+    BadCell,
     BadQuote,
     CannotImport,
     Quoted,
-    QuoteStyle,
+    Quotes,
     Row,
-    UnexpectedText,
+    Text,
 )
-from statemachines.sql.csv_import.sheet import MAX_FOOTER_ROWS, Sheet
-from statemachines.sql.csv_import.totals import Totals, is_total_label
+from statemachines.sql.csv_import.sheet import Sheet
 
 __all__ = ["CannotImport", "Imported", "import_csv"]
 
@@ -52,8 +58,6 @@ class Imported(msgspec.Struct):
     """The number of skipped lines above the header, such as a title."""
     last: int | None = None
     """The last line of the table if a footer follows it, or else None."""
-    doubts: dict[str, str] = {}
-    """The columns that were imported as text although they may be numeric, each with an ambiguous cell."""
     ignored: int = 0
     """The number of rows that a conflict clause or a trigger has kept out of the table."""
     empty: int = 0
@@ -69,12 +73,6 @@ class Imported(msgspec.Struct):
             parts.append(f"the header is in line {self.above + 1}, and the lines above it were skipped")
         if self.last:
             parts.append(f"the table ends in line {self.last}, and the lines below it were skipped")
-        if self.doubts:
-            first, *others = self.doubts
-            more = f" and {len(others)} more" if others else ""
-            cell = self.doubts[first]
-            why = f"since {cell!r} can be read in more than one way"
-            parts.append(f"{printable(first)}{more} stayed text, {why}")
         return "; ".join(parts)
 
 
@@ -90,6 +88,7 @@ class _Plan(NamedTuple):
     columns: list[Column]
     readers: list[CellReader]
     """The cell converter of each column."""
+    last_line: int | None
 
 
 def import_csv(client: BlockingCalls, file: Path, table: str, encoding: str | None = None) -> Imported:
@@ -112,20 +111,8 @@ def import_csv(client: BlockingCalls, file: Path, table: str, encoding: str | No
                 inserted = _insert_rows(client, table, plan, content, bar)
     except CannotImport as error:
         raise CannotImport(f"{file}: {error}") from error
-    columns = [] if existing else plan.columns
-    ambiguous_cells = {
-        column.name: cell for column in columns if (cell := column.ambiguous_cell()) is not None
-    }
-    above = plan.sheet.header_line - 1 if plan.sheet.has_title else 0
-    return Imported(
-        table,
-        inserted,
-        above,
-        plan.sheet.last_line,
-        ambiguous_cells,
-        ignored=plan.rows - inserted,
-        empty=plan.sheet.empty_rows,
-    )
+    above = plan.sheet.header.line - 1 if plan.sheet.has_title else 0
+    return Imported(table, inserted, above, plan.last_line, plan.rows - inserted, plan.sheet.empty_rows)
 
 
 @contextmanager
@@ -156,12 +143,12 @@ def _check_file(
 ) -> _Plan:
     """Validate the whole file and plan its import. After a quoting error, try one other quote style."""
     with bar.wrap_file(content, total=os.fstat(content.fileno()).st_size, description=task) as progress:
-        sheet = Sheet(content, encoding, existing)
+        sheet = Sheet(content, encoding, existing, "doubled")
         try:
             return _read_plan(sheet, existing, progress)
         except BadQuote as error:
             # Many programs that write tab-separated files never quote cells.
-            quotes = QuoteStyle.PLAIN if sheet.separator == "\t" else QuoteStyle.ESCAPED
+            quotes: Quotes = "plain" if sheet.separator == "\t" else "escaped"
             try:
                 return _read_plan(Sheet(content, encoding, existing, quotes), existing, progress)
             except CannotImport:
@@ -170,46 +157,38 @@ def _check_file(
 
 def _read_plan(sheet: Sheet, existing: dict[str, tuple[str, str]], progress: BinaryIO) -> _Plan:
     columns = [_column(name, number, existing, sheet) for number, name in enumerate(sheet.names, start=1)]
-    rows, is_all_quoted, totals = 0, not sheet.has_own_notation, Totals()
-    table = sheet.rows(progress)
-    for row in table:
+    rows, unlabelled, suspects, is_all_quoted = 0, 0, set[int](), not sheet.has_own_notation
+    last, last_gap, gap_line = sheet.header, 0, -MAX_FOOTER_ROWS
+    for row in sheet.rows(progress):
         if _size(row) > MAX_ROW_SIZE:
             raise CannotImport(f"line {row.line}: the row is larger than {MAX_ROW_SIZE:,} bytes")
-        may_be_footer = partial(_may_be_footer, row, sheet.empty_line)
-        try:
-            for column, cell in zip(columns, row.cells, strict=True):
-                if cell and not cell.isspace():
-                    column.add(cell, row.line, may_be_footer)
-        except UnexpectedText as error:
-            if not sheet.is_end_of_table(row, table, error):
-                raise
-            break
-        rows += 1
+        if (lines := gap(last, row)) > last_gap and rows:
+            gap_line = row.line
+        for column, cell in zip(columns, row.cells, strict=True):
+            is_unexpected = (cell.strip() or type(cell) is Text) and column.add(cell, row.line)
+            if is_unexpected and (row.line - gap_line < MAX_FOOTER_ROWS or is_worded_like_footer(row)):
+                why = f"{cell!r} is not like the cells above it: remove the line if it is a footer"
+                why += f"; otherwise create the table first, with {column.name!r} as text"
+                raise BadCell(row.line, column.number, why)
+        if has_total_word(row):
+            suspects.add(row.line)
         is_all_quoted = is_all_quoted and all(type(cell) is Quoted for cell in row.cells)
-        totals.add(row, sheet.empty_line)
-    if (last_line := totals.end_of_data(sheet.rows())) is not None:
-        sheet.last_line, sheet.empty_line = last_line, None
-        return _read_plan(sheet, existing, progress)
-    # In a comma-separated file, `1.234` is a real, unless some cell uses a decimal comma.
-    has_points = sheet.separator == "," and not any(column.has_decimal_commas for column in columns)
+        rows, unlabelled, last, last_gap = rows + 1, unlabelled + (not row.cells[0].strip()), row, lines
+    if last.line == gap_line or (unlabelled == 1 and not last.cells[0].strip()):
+        suspects.add(last.line)
+    if suspects or sheet.footer:
+        check_totals(sheet.rows(), suspects, sheet.footer, last.line)
+    number_format = file_format(columns, sheet.separator)
     for column in columns:
-        column.uses_decimal_point = has_points
-        if rows and not existing:
-            column.check_name(sheet.header_line)
+        column.file_format = number_format
+        if not existing and column.types == {"date"} and kind_of(column.name).type == "date":
+            raise BadCell(
+                sheet.header.line, column.number, f"{column.name!r} is not a column name: add a header"
+            )
     empty = None if is_all_quoted else ""  # if every cell is quoted, "" stands for NULL
     readers = [column.reader(empty) for column in columns]
-    return _Plan(sheet, rows, columns, list(map(_with_blobs, readers)) if sheet.has_own_notation else readers)
-
-
-def _may_be_footer(row: Row, empty_line: int | None) -> bool:
-    """Return whether a row lies just below an empty row, is labelled as a total, or is a lone note."""
-    first, *others = (cell for cell in row.cells if cell and not cell.isspace())
-    is_below_gap = empty_line is not None and 0 < row.line - empty_line <= MAX_FOOTER_ROWS
-    return (
-        is_below_gap
-        or is_total_label(first)
-        or bool(len(row.cells) > 1 and not others and FOOTER_WORDS.search(first))
-    )
+    readers = list(map(_with_blobs, readers)) if sheet.has_own_notation else readers
+    return _Plan(sheet, rows, columns, readers, last.line if sheet.footer else None)
 
 
 def _with_blobs(read: CellReader) -> CellReader:
@@ -224,12 +203,13 @@ def _column(name: str, number: int, existing: dict[str, tuple[str, str]], sheet:
     """Create the `Column` for a header cell. Raise `CannotImport` if the existing table has no such column."""
     if existing and name and name.lower() not in existing:
         listed = ", ".join(name for name, _ in existing.values())
-        if number == 1 and sheet.has_unnamed_first_column:
+        if number == 1 and not sheet.header.cells[0].strip():
             reason = f"the first column has no name, and the table has {listed}"
             raise CannotImport(f"{reason}: name it, or leave it out")
         raise CannotImport(f"the header names a column {name!r}, and the table has {listed}")
     name, declared = existing.get(name.lower(), (name, None))
-    return Column(name, number, declared)
+    is_marked = sheet.has_own_notation and type(sheet.header.cells[number - 1]) is Quoted
+    return Column(name, number, declared, may_be_mixed=is_marked)
 
 
 def _create_table(client: BlockingCalls, table: str, columns: Sequence[Column]) -> None:

@@ -48,7 +48,7 @@ def test_only_result_sets_go_to_standard_output(run) -> None:
     out, err = run(
         "create table t (a); select * from t; insert into t values (null), (-9e999); select a b from t"
     )
-    assert out == 'a\r\n\r\nb\r\n\\N\r\n"\'-inf"\r\n'
+    assert out == "a\r\n\r\nb\r\n\\N\r\n-9.0e+999\r\n"
     assert err.startswith("2 rows changed\n")
 
 
@@ -90,6 +90,8 @@ def test_a_round_trip_keeps_every_value(run, tmp_path: Path, seed: int) -> None:
         ["x''", "x'00ff'"],
         *([quoted(each, "'")] for each in TEXTS),
     ]
+    numbers = ["-3", "0", "9223372036854775807", "1.125", "2024.11", "9e999", "-9e999"]
+    kinds += 6 * [[random.choice(numbers), random.choice(["x'00'", "''", quoted(random.choice(TEXTS), "'")])]]
     kinds += 6 * [[quoted(each, "'") for each in random.sample([*TEXTS, "tea"], 3)]]
     columns = {
         quoted(name): random.choice(kinds) for name in random.sample(["a", "=b", "-c"], random.randint(1, 3))
@@ -100,6 +102,29 @@ def test_a_round_trip_keeps_every_value(run, tmp_path: Path, seed: int) -> None:
     run(f".import {file} copy")
     literals = ", ".join(f"quote({name}) as {name}" for name in columns)
     assert run(f"select {literals} from copy")[0] == run(f"select {literals} from t")[0]
+
+
+@pytest.mark.parametrize("other_column", ["", ", 1 as n"])
+@pytest.mark.parametrize(
+    "values",
+    [
+        "9e999|-9e999|1.5",
+        "1.125|2.375",
+        "2024.11|2024.12",
+        "9223372036854775807|0.5",
+        "1|''|' '|char(39)|null",
+        "1|2.5|'1'|'tea'|'1,5'|'007'|x'01'|9e999|'inf'|'9.0e+999'",
+        "'12'|" * 300 + "12",
+    ],
+    ids=lambda values: values[:30],
+)
+def test_a_round_trip_keeps_infinities_and_mixed_types(
+    run, tmp_path: Path, values: str, other_column: str
+) -> None:
+    run(f"create table t (a); insert into t values ({values.replace('|', '), (')})")
+    (file := tmp_path / "t.csv").write_bytes(run(f"select a{other_column} from t")[0].encode())
+    run(f".import {file} copy")
+    assert run("select quote(a) from copy")[0] == run("select quote(a) from t")[0]
 
 
 def test_csv_and_json_exclude_each_other() -> None:

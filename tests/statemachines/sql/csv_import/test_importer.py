@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from statemachines.sql import Sql, Statement
-from statemachines.sql.csv_import.importer import CannotImport, Imported, import_csv
+from statemachines.sql.csv_import.importer import CannotImport, import_csv
 
 
 class Client:
@@ -61,14 +61,12 @@ PROGRAMS = {
         [["1/2/2024", 1234.5, "5%", "1E5"], ["1/3/2024", -5.0, "10%", "2E3"]],
     ),
     "Excel, with the separator in the first line": ("sep=;\nName;Count\n=1+1;12\n", [["=1+1", 12]]),
-    "UTF-16 without a mark": ("Name\tCount\nAnn\t12\n".encode("utf-16-le"), [["Ann", 12]]),
     "numbers in several spellings": (
-        "id;zip;price;doubt;mixed;large\n1;01067;1,5;1.500;1,5;1.5E+03\n2;4;12;2,5;1.5;12345678901234567890\n",
-        [
-            [1, "01067", 1.5, "1.500", "1,5", "1.5E+03"],
-            [2, "4", 12.0, "2,5", "1.5", "12345678901234567890"],
-        ],
+        "id;zip;price;large\n1;01067;1,5;1.5E+03\n2;4;12;12345678901234567890\n",
+        [[1, "01067", 1.5, "1.5E+03"], [2, "4", 12.0, "12345678901234567890"]],
     ),
+    "tabs, and three decimal places": ("a\tb\n1.250\t0.5\n", [[1.25, 0.5]]),
+    "pandas, with quoted names and a missing number": ('"a","b"\n1,2.5\n2,""\n', [[1, 2.5], [2, None]]),
     "Excel, Unicode text": (
         'Name\tNote\r\nAnn\t"say ""hi"""\r\n'.encode("utf-16"),
         [["Ann", 'say "hi"']],
@@ -107,10 +105,9 @@ PROGRAMS = {
         [[1, '"Lee, Zoë'], [2, "Doe, John"]],
     ),
     "commas, and semicolons in quotation marks": ('"a;b","c"\n"1;2","3"\n', [["1;2", 3]]),
-    "Google Sheets, German": (
-        'a,b,c\nx,1.500,"2,50"\ny,12,"3,00"\n',
-        [["x", "1.500", 2.5], ["y", "12", 3.0]],
-    ),
+    "Google Sheets, German": ('a,b\nx,"2,50"\ny,"3,00"\n', [["x", 2.5], ["y", 3.0]]),
+    "thousands that another column shows": ("a;b\n1.234,5;1.200\n2;3\n", [[1234.5, 1200], [2, 3]]),
+    "thousands with no-break spaces": ("a;b\n1\xa0234,5;1\xa0200\n", [[1234.5, 1200]]),
     "one column of numbers": ("Price\n1,50\n12\n1.234,56\n", [[1.5], [12], [1234.56]]),
     "one column of text": ('note\nDoe, John\nx;\n""\na|b|c\n', [["Doe, John"], ["x;"], [""], ["a|b|c"]]),
     "phpMyAdmin": (
@@ -230,19 +227,19 @@ def test_existing_column_types_change_no_value(declared, cells, values, load) ->
 
 
 REFUSED = {
-    'id,artist,year\n1,"Weird Al,1980\n2,Bob,1990\n': "line 2, column 2: the cell begins with a quotation mark",
+    'id,artist,year\n1,"Weird Al,1980\n2,Bob,1990\n': "line 2: a quotation mark is unmatched",
     'id,a,year\n1,"x,1980\n2,Bob,1990\n3,y",1990\n': "line 2, column 2: the cell spans the next 2 rows",
-    'a,b\n"x"y,2\n': "line 2, column 1: text follows the quotation mark",
+    'a,b\n"x"y,2\n': "line 2: a quotation mark is unmatched",
     "a,b,c\n1,x\n2,y,z\n": "line 2, column 3: the row has 2 cells, but the header in line 1 has 3",
     "a,b,c\n1,x,Main St\nBerlin\n": "line 3, column 2: the row has 1 cell, but",
-    "a,b\n1,2\n\nBob\n": "line 4, column 1: the row has fewer cells than those above the empty line",
+    "a,b\n1,2\n\nBob\n": "line 4, column 2: the row has 1 cell, but",
     "1.2.2024;Ann;1.2.2024\n2.2.2024;Bob;3.2.2024\n": "line 1, column 1: '1.2.2024' is not a column name",
     "a,,c\n1,2,3\n": "line 2, column 2: '2' is in a column without a name",
     "1,Ann\n2,Bob\n": "line 1, column 1: '1' is not a column name",
     "Ann,5.5\nBob,6.5\n": "line 1, column 2: '5.5' is not a column name",
     "a,b\n1,2\na,b\n3,4\n": "line 3, column 1: the header is repeated",
-    "name\nDoe, John\nRoe, Jane\n": "line 1, column 2: the header has fewer cells than the rows",
-    '"x","y"\n"r",2,3\n"s",4,5\n': "line 1, column 3: the header has fewer cells than the rows",
+    "name\nDoe, John\nRoe, Jane\n": "line 1, column 2: the header may be this line or line 2",
+    '"x","y"\n"r",2,3\n"s",4,5\n': "line 1, column 3: the header may be this line or line 2",
     "day;sum\n1.2.2024;5\n2.2.2024;6\n;\nLeft;11\n": "line 5, column 1: 'Left' is not like the cells above it",
     "name,\nann,vip\nbob,std\ncy,std\n": "line 1, column 2: the header may be this line or line 2",
     "name\nann,vip\nbob,std\n": "line 1, column 2: the header may be this line or line 2",
@@ -264,6 +261,12 @@ REFUSED = {
     "was;preis\nTee;1.000,33 €\nReis;5,33 €\nSumme;1.005,67 €\n": "line 4, column 1: the row looks like a total",
     "a,b\n1,x\0\n": "line 2, column 4: a zero byte",
     "name,town\nann,K\udcf6ln\n": r"line 2, column 6: bytes that are not UTF-8 \(0xf6\): save the file",
+    "a\0,\0b\0": "line 1, column 2: a zero byte, as in binary data or in UTF-16 without a byte-order mark",
+    'a,b\nx,"1,234"\n': "line 2, column 2: '1,234' can be read in more than one way",
+    'a,b,c\nx,1.500,"2,50"\n': "line 2, column 2: '1.500' can be read in more than one way",
+    "a;b\nx;1.500\ny;2,5\n": "line 3, column 2: '2,5' can be read in more than one way",
+    "a;b\nx;1,5\ny;1.5\n": "line 3, column 2: '1.5' can be read in more than one way",
+    "name,mass\n,kg\nann,60\nbob,70\n": "line 2, column 2: the row looks like units",
     "": "it has no rows",
     "PK\3\4": "it is a workbook or an archive: save the sheet as CSV UTF-8",
     '[{"a": 1}]': "it is a web page, XML or JSON: save the table as CSV",
@@ -354,14 +357,6 @@ def test_a_pipe_is_read_like_a_file(tmp_path: Path) -> None:
     writer.start()
     assert str(import_csv(client, pipe, "t")) == "50,000 rows into t"
     writer.join()
-
-
-def test_columns_of_ambiguous_numbers_are_reported(tmp_path: Path) -> None:
-    file = tmp_path / "file.csv"
-    file.write_text('a,b\nx,"1,234"\n')
-    done = import_csv(Client(), file, "t")
-    assert done == Imported("t", 1, 0, None, {"b": "1,234"})
-    assert "b stayed text, since '1,234' can be read in more than one way" in str(done)
 
 
 PIECES = [*'",;\t\n -+.01E%é\\', "\r\n", "12", "345", "TRUE", "NA", "x y"]
