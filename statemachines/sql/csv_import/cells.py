@@ -61,7 +61,7 @@ class CellKind(NamedTuple):
 
     - `integer`; `long`: an integer that a float would round; `zeros`: an integer with leading zeros.
     - `real`; `doubt`: a real whose separator may group thousands; `month`: a real such as 2024.10.
-    - `weak`: `1 234`, `+5` or `5-`, which count as numbers only among reals in the same notation.
+    - `weak`: `1 234`, `1.234.567`, `+5` or `5-`, which count as numbers only among reals in the same notation.
     - `digits`: too many digits for SQLite; `code`: such as 1E5; `amount`: a number with a unit, such as `50%`.
     - `truth`, `date`, `missing`, `text`.
     """
@@ -157,6 +157,8 @@ def _keeps_value(text: str, style: NumberFormat) -> bool:
 def _kind_of_integer(text: str, group: str) -> CellKind:
     number = NumberFormat(group=group).read(text)
     is_short = Decimal(repr(float(number))) == number
+    if group in ("\xa0", "'", ",") and not _sign(text) and is_short:
+        return CellKind("integer", group=group)
     if group or _sign(text) or text == "-0":
         return CellKind("weak", "", group, _sign(text)) if is_short else CellKind("digits")
     return _INTEGER if is_short else CellKind("long")

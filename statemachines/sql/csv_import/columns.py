@@ -76,11 +76,8 @@ class Column:
                 is_unexpected = self.types <= _NUMBER_KINDS | {"date"} and not self._is_mixed
             self.first_cells[kind] = line, cell
             self._is_text = "text" in self.types and self._keeps_text
-        if (
-            kind.decimal == "."
-            and kind.type in ("real", "doubt")
-            and (places := cell.rpartition(".")[2]).isdigit()
-        ):
+        places = cell.rpartition(".")[2]
+        if kind.type in ("real", "doubt") and kind.decimal == "." and places.isdigit():
             self._places.add(len(places))
             self._has_padding |= len(places) > 1 and places.endswith("0")
         if self._declared and _NUMERIC_TEXT_TYPES.match(self._declared) and is_changed_by_sqlite(cell):
@@ -119,6 +116,11 @@ class Column:
         if "real" in categories and categories <= _NUMBER_KINDS and self._has_amounts():
             return "real"
         return "" if self._is_mixed else "text"
+
+    @property
+    def has_numbers_as_text(self) -> bool:
+        """Whether a new column stays text although all its cells may be numbers, as versions and phone numbers do."""
+        return self._declared is None and self.type == "text" and frozenset() < self.types <= _NUMBER_KINDS
 
     def _has_booleans(self) -> bool:
         """Return whether the boolean words are English, or are both words of one other language.
@@ -164,12 +166,7 @@ class Column:
             BadCell: a number is ambiguous, or the column's type would change the value of some cell.
         """
         style = self._style()
-        if (
-            style is None
-            and self._declared is None
-            and self.type == "text"
-            and self.types <= _NUMBER_KINDS - {"weak"}
-        ):
+        if style is None and self.has_numbers_as_text and "weak" not in self.types:
             line, cell = max(place for kind, place in self.first_cells.items() if kind.decimal)
             why = "write the column's numbers with one decimal separator and no thousands separators"
             why += f", or create the table first, with {self.name!r} as text"
@@ -242,10 +239,10 @@ class Column:
 
 
 def file_format(columns: Sequence[Column], separator: str) -> NumberFormat:
-    """Return the decimal and thousands separators that a file's reals agree on. Either may be empty."""
-    reals = [kind for column in columns for kind in column.first_cells if kind.type == "real"]
-    decimals = {kind.decimal for kind in reals} - {""}
-    groups = {kind.group for kind in reals} - decimals - {"", " "}  # phone numbers have plain spaces too
+    """Return the decimal and thousands separators that a file's numbers agree on. Either may be empty."""
+    kinds = [kind for column in columns for kind in column.first_cells if kind.type in ("real", "integer")]
+    decimals = {kind.decimal for kind in kinds} - {""}
+    groups = {kind.group for kind in kinds} - decimals - {"", " "}  # phone numbers have plain spaces too
     if separator == ",":
         decimals.add(".")
     return NumberFormat(*(min(each) if len(each) == 1 else "" for each in (decimals, groups)))

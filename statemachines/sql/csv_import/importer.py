@@ -62,6 +62,8 @@ class Imported(msgspec.Struct):
     """The number of rows that a conflict clause or a trigger has kept out of the table."""
     empty: int = 0
     """The number of skipped rows whose cells are all empty."""
+    kept_as_text: list[str] = []
+    """The new columns that are text although they may be numeric."""
 
     def __str__(self) -> str:
         parts = [f"{_rows(self.rows)} into {printable(self.table)}"]
@@ -73,6 +75,10 @@ class Imported(msgspec.Struct):
             parts.append(f"the header is in line {self.above + 1}, and the lines above it were skipped")
         if self.last:
             parts.append(f"the table ends in line {self.last}, and the lines below it were skipped")
+        if self.kept_as_text:
+            parts.append(
+                f"{printable(', '.join(self.kept_as_text))} stayed text, to keep each cell's spelling"
+            )
         return "; ".join(parts)
 
 
@@ -112,7 +118,9 @@ def import_csv(client: BlockingCalls, file: Path, table: str, encoding: str | No
     except CannotImport as error:
         raise CannotImport(f"{file}: {error}") from error
     above = plan.sheet.header.line - 1 if plan.sheet.has_title else 0
-    return Imported(table, inserted, above, plan.last_line, plan.rows - inserted, plan.sheet.empty_rows)
+    texts = [column.name for column in plan.columns if column.has_numbers_as_text]
+    ignored = plan.rows - inserted
+    return Imported(table, inserted, above, plan.last_line, ignored, plan.sheet.empty_rows, texts)
 
 
 @contextmanager
@@ -182,9 +190,8 @@ def _read_plan(sheet: Sheet, existing: dict[str, tuple[str, str]], progress: Bin
     for column in columns:
         column.file_format = number_format
         if not existing and column.types == {"date"} and kind_of(column.name).type == "date":
-            raise BadCell(
-                sheet.header.line, column.number, f"{column.name!r} is not a column name: add a header"
-            )
+            why = f"{column.name!r} is not a column name: add a header"
+            raise BadCell(sheet.header.line, column.number, why)
     empty = None if is_all_quoted else ""  # if every cell is quoted, "" stands for NULL
     readers = [column.reader(empty) for column in columns]
     readers = list(map(_with_blobs, readers)) if sheet.has_own_notation else readers

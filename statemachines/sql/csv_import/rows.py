@@ -97,6 +97,9 @@ def read_rows(lines: Iterable[str], separator: str, quotes: Quotes, *, skips_spa
 
 def _mark_quoted(cells: list[str], source: str, *, skips_spaces: bool) -> None:
     """Make those cells `Quoted` that have quotes in the row's source. The `csv` module does not report them."""
+    if source.count('"') == 2 * len(cells) and '"' not in "".join(cells):  # a shortcut: all are quoted
+        cells[:] = map(Quoted, cells)
+        return
     at = 0
     for index, cell in enumerate(cells):
         while skips_spaces and source.startswith(" ", at):

@@ -79,7 +79,7 @@ class Sheet:
             with suppress(BadQuote):  # `rows` reports it
                 body = islice(self._read(file, self.separator, quotes), 1, None)
                 self.has_own_notation = is_own_notation(self.header, body)
-        if not (self.has_own_notation and Quoted in map(type, self.header.cells)):  # mixed columns
+        if not (self.has_own_notation and any(Quoted in map(type, row.cells) for row in sample)):
             _check_units([row for row in sample if row.line > self.header.line])
         self.names = _column_names(self.header, has_own_notation=self.has_own_notation)
         """The column names. A column that has neither a name nor cells has an empty name."""
@@ -222,17 +222,13 @@ def _has_names(row: Row, below: Sequence[Row], known_names: Container[str]) -> b
 
 
 def _check_units(rows: Sequence[Row]) -> None:
-    """Raise `BadCell` if the first of the data rows has no number, but text above columns of numbers."""
+    """Raise `BadCell` if the first of the data rows has no number, but text above a column of numbers."""
     if len(rows) < 3 or any(map(is_number, rows[0].cells)):
         return
-    units = [
-        at
-        for at, (cell, *below) in enumerate(zip(*(row.cells for row in rows), strict=False), start=1)
-        if kind_of(cell).type == "text" and all(map(is_number, below))
-    ]
-    if len(units) > (1 if rows[0].cells[0] else 0):
-        why = "the row looks like units or more column names: remove the line, or move it down if it is data"
-        raise BadCell(rows[0].line, units[0], why)
+    for at, (cell, *below) in enumerate(zip(*(row.cells for row in rows), strict=False), start=1):
+        if kind_of(cell).type == "text" and all(map(is_number, below)):
+            why = "the row looks like units or more column names: remove the line, or move it down if it is data"
+            raise BadCell(rows[0].line, at, why)
 
 
 def _column_names(header: Row, *, has_own_notation: bool) -> list[str]:

@@ -157,6 +157,8 @@ COLUMNS = [
     ("0.1234567890123456789|1", ["0.1234567890123456789", "1"]),
     ("01067|5", ["01067", "5"]),
     ("1'234.50|1\u2019000|12", [1234.5, 1000.0, 12.0]),
+    ("1\xa0234|5", [1234, 5]),
+    ('"1,234,567"|"1,200"|5', [1234567, 1200, 5]),
     ("1 234|5", ["1 234", "5"]),
     ("601 234 567|601 234 568", ["601 234 567", "601 234 568"]),
     ("192.168.100.200|1.5", ["192.168.100.200", "1.5"]),
@@ -267,6 +269,7 @@ REFUSED = {
     "a;b\nx;1.500\ny;2,5\n": "line 3, column 2: '2,5' can be read in more than one way",
     "a;b\nx;1,5\ny;1.5\n": "line 3, column 2: '1.5' can be read in more than one way",
     "name,mass\n,kg\nann,60\nbob,70\n": "line 2, column 2: the row looks like units",
+    "Details,Values\nitem,count\ntea,3\nrice,7\n": "line 2, column 2: the row looks like units or more column",
     "": "it has no rows",
     "PK\3\4": "it is a workbook or an archive: save the sheet as CSV UTF-8",
     '[{"a": 1}]': "it is a web page, XML or JSON: save the table as CSV",
@@ -316,6 +319,7 @@ IGNORED = "a conflict clause or a trigger ignored or redirected"
             f"0 rows into t; {IGNORED} 2 rows",
         ),
         ([], "a,b\n1,2\n,\n\n3,4\n , \n", 2, "2 rows into t; skipped 2 rows of empty cells"),
+        ([], "a,b\nx,3.9\ny,3.10\n", 2, "2 rows into t; b stayed text, to keep each cell's spelling"),
         ([], "a\nx\n\ny\n", 2, "2 rows into t; skipped 1 row of empty cells"),
         ([], '"a","b"\n"x","y"\n"",""\n', 1, "1 row into t; skipped 1 row of empty cells"),
         ([], 'a,b\nx,y\n"",""\n," "\n', 3, "3 rows into t"),  # as `--csv` writes empty texts
@@ -347,6 +351,16 @@ def test_data_with_one_sign_of_a_total_is_imported(rows, load) -> None:
     assert [f"{name},{number}" for name, number in load(f"name,number\n{rows}\n")] == list(
         filter(None, rows.splitlines())
     )
+
+
+def test_a_named_encoding_reads_utf16_without_a_mark(load) -> None:
+    assert load("Name\tCount\nAnn\t12\n".encode("utf-16-le"), "utf-16-le") == [["Ann", 12]]
+
+
+def test_a_long_cell_is_read_and_an_endless_one_rejected(load) -> None:
+    assert load(f'a,b\n1,"{"x" * 500_000}"\n') == [[1, "x" * 500_000]]
+    with pytest.raises(CannotImport, match="line 2: the row is longer than"):
+        load('a,b\n1,"x\n' + "2,y\n" * 300_000)
 
 
 @pytest.mark.medium
