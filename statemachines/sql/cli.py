@@ -59,9 +59,9 @@ is 9.0e+999. A column that mixes numbers with other types has its name in quotes
 Writes wait for the write lock of an open transaction, and go ahead without the lock after 70 seconds. Consecutive
 writes may be sent in one request. If its response is lost, the shell names these statements: all or none have run.
 
-Scripts are UTF-8 or have a byte-order mark, and may have shell commands on lines of their own. Dumps from sqlite3, DB Browser,
-SQLiteStudio, DBeaver, phpLiteAdmin and rqlite work, and so does the SQL that Alembic and Django print. `vacuum` and
-pragmas such as `journal_mode` are skipped with a notice. A dump of an FTS5 table with content='' is rejected:
+Scripts are UTF-8 or have a byte-order mark, and may have shell commands on lines of their own. Dumps from sqlite3,
+DB Browser, SQLiteStudio, DBeaver, phpLiteAdmin and rqlite work, and so does the SQL that Alembic and Django print.
+`vacuum` and pragmas such as `journal_mode` are skipped with a notice. A dump of FTS5 with content='' is rejected:
 use `raftlog backup import` for such a database.
 
 A script stops at its first error, and the command says which statements are done. A dump is usually one transaction,

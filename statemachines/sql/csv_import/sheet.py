@@ -34,8 +34,8 @@ _PREAMBLE = re.compile(r'"?(?:sep=(.)"?[\r\n]*$|#TYPE )', re.IGNORECASE)
 _OTHER_FORMATS = {
     rb"PK\x03\x04|\xd0\xcf\x11\xe0": "it is a workbook or an archive: save the sheet as CSV UTF-8",
     rb"\x1f\x8b": "it is compressed: unpack it with gunzip",
-    rb'(?i)(?:\xef\xbb\xbf)?\s*(?:<!doctype|<html|<\?xml|\[\s*[\[{]|\{\s*")': "it is a web page, XML or JSON: save the table as CSV",
 }
+_MARKUP = re.compile(r"""\s*(?:<!doctype|<html|<\?xml|\[\s*[\[{]|\{\s*")""", re.IGNORECASE)
 _EXCEL_BLOCK_ROWS = 16
 """The size of the blocks in which Excel saves rows. Excel omits trailing columns that are empty in a whole block."""
 
@@ -48,12 +48,14 @@ class Sheet:
     ) -> None:
         """Find the file's separator and header. `known_names` are an existing table's columns, in lower case."""
         file.seek(0)
-        start = file.read(100)
+        start = file.read(4)
         for pattern, advice in _OTHER_FORMATS.items():
             if re.match(pattern, start):
                 raise CannotImport(advice)
         self._file, self._encoding, self._quotes = file, encoding, quotes
-        self._preamble = _PREAMBLE.match(next(self._lines(file), ""))
+        if _MARKUP.match(first := next(self._lines(file), "")):
+            raise CannotImport("it is a web page, XML or JSON: save the table as CSV")
+        self._preamble = _PREAMBLE.match(first)
         # `csv.Sniffer` fails on titles and decimal commas. The comma loses ties, because it often occurs in text.
         self.separator = (self._preamble and self._preamble[1]) or max(";\t|,", key=self._rate_separator)
         sample = self._sample(self.separator, quotes)
