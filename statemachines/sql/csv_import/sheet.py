@@ -81,8 +81,8 @@ class Sheet:
             with suppress(BadQuote):  # `rows` reports it
                 body = islice(self._read(file, self.separator, quotes), 1, None)
                 self.has_own_notation = is_own_notation(self.header, body)
-        if not (self.has_own_notation and any(Quoted in map(type, row.cells) for row in sample)):
-            _check_units([row for row in sample if row.line > self.header.line])
+        if not (self.has_own_notation and Quoted in map(type, self.header.cells)):  # as mixed columns are
+            self._check_units([row for row in sample if row.line > self.header.line])
         self.names = _column_names(self.header, has_own_notation=self.has_own_notation)
         """The column names. A column that has neither a name nor cells has an empty name."""
         self.footer = list[Row]()
@@ -159,6 +159,18 @@ class Sheet:
                 why = f"the cell spans the next {len(lines) - 1} rows: is a quotation mark missing?"
                 raise BadCell(row.line, column, why)
 
+    def _check_units(self, rows: Sequence[Row]) -> None:
+        """Raise `BadCell` if the first of the data rows has no number, but text above a column of numbers."""
+        if len(rows) < 3 or any(map(is_number, rows[0].cells)):
+            return
+        for at, (cell, *below) in enumerate(zip(*(row.cells for row in rows), strict=False), start=1):
+            is_text = self.has_own_notation and Quoted in map(type, below)
+            if kind_of(cell).type == "text" and all(map(is_number, below)) and not is_text:
+                why = (
+                    "the row looks like units or more column names: remove it, or move it down if it is data"
+                )
+                raise BadCell(rows[0].line, at, why)
+
     def _read(
         self, file: BinaryIO, separator: str, quotes: Quotes, *, skips_spaces: bool = True
     ) -> Iterator[Row]:
@@ -221,16 +233,6 @@ def _has_names(row: Row, below: Sequence[Row], known_names: Container[str]) -> b
         if kind_of(name).type == "text" and types and types.isdisjoint(("text", "truth")):
             return True
     return all(name.lower() in known_names for name in filter(None, map(str.strip, row.cells)))
-
-
-def _check_units(rows: Sequence[Row]) -> None:
-    """Raise `BadCell` if the first of the data rows has no number, but text above a column of numbers."""
-    if len(rows) < 3 or any(map(is_number, rows[0].cells)):
-        return
-    for at, (cell, *below) in enumerate(zip(*(row.cells for row in rows), strict=False), start=1):
-        if kind_of(cell).type == "text" and all(map(is_number, below)):
-            why = "the row looks like units or more column names: remove the line, or move it down if it is data"
-            raise BadCell(rows[0].line, at, why)
 
 
 def _column_names(header: Row, *, has_own_notation: bool) -> list[str]:

@@ -268,7 +268,7 @@ REFUSED = {
     'a,b,c\nx,1.500,"2,50"\n': "line 2, column 2: '1.500' can be read in more than one way",
     "a;b\nx;1.500\ny;2,5\n": "line 3, column 2: '2,5' can be read in more than one way",
     "a;b\nx;1,5\ny;1.5\n": "line 3, column 2: '1.5' can be read in more than one way",
-    "name,mass\n,kg\nann,60\nbob,70\n": "line 2, column 2: the row looks like units",
+    'name,mass\n,kg\n"Lee, Ann",60\nbob,70\n': "line 2, column 2: the row looks like units",
     "Details,Values\nitem,count\ntea,3\nrice,7\n": "line 2, column 2: the row looks like units or more column",
     "": "it has no rows",
     "PK\3\4": "it is a workbook or an archive: save the sheet as CSV UTF-8",
