@@ -6,88 +6,36 @@ To test your own state machine, use `simulate` or the pytest mark of the same na
 - `injection`: the faults that a test injects through a fixture (`raftlog docs faults`).
 - `sim`: the seeded simulator and its invariants. `faults` defines the faults that it injects.
 - `real`: real processes under a nemesis, and the production rehearsal. `workloads` defines what their clients do.
+- `adapter`: the public names for testing another system on real processes.
 - `check`: models and checkers for recorded histories.
 - `mutants`: mutation tests, which show that the simulator finds planted bugs.
 - `report`: traces, timelines and HTML reports.
 - `cli`: the command `python -m jepsen_like`.
 """
 
-import importlib
-from typing import TYPE_CHECKING
+# Every pytest run loads this package, and most runs need no simulator and no raftlog.
+lazy from jepsen_like import faults as faults
+lazy from jepsen_like.injection.missed_faults import FaultMissedWarning as FaultMissedWarning
+lazy from jepsen_like.injection.timeline import Timeline as Timeline
+lazy from jepsen_like.injection.traffic import FaultMissed as FaultMissed
+lazy from jepsen_like.injection.unseen_exceptions import UnseenExceptionWarning as UnseenExceptionWarning
+lazy from jepsen_like.real.async_cluster import AsyncApplication as AsyncApplication
+lazy from jepsen_like.real.async_cluster import AsyncFault as AsyncFault
+lazy from jepsen_like.real.async_cluster import AsyncRaftCluster as AsyncRaftCluster
+lazy from jepsen_like.real.handles import ActiveFault as ActiveFault
+lazy from jepsen_like.real.handles import Application as Application
+lazy from jepsen_like.real.handles import Chaos as Chaos
+lazy from jepsen_like.real.raft_cluster import RaftCluster as RaftCluster
+lazy from jepsen_like.real.system import HostFailed as HostFailed
+lazy from jepsen_like.user.client import Operation as Operation
+lazy from jepsen_like.user.client import SimulatedClient as SimulatedClient
+lazy from jepsen_like.user.cluster import SimulatedApplication as SimulatedApplication
+lazy from jepsen_like.user.cluster import SimulatedCluster as SimulatedCluster
+lazy from jepsen_like.user.injector import SimulatedFault as SimulatedFault
+lazy from jepsen_like.user.outcome import Failure as Failure
+lazy from jepsen_like.user.outcome import Report as Report
+lazy from jepsen_like.user.outcome import SimulationFailed as SimulationFailed
+lazy from jepsen_like.user.outcome import SimulationInvalid as SimulationInvalid
+lazy from jepsen_like.user.simulate import simulate as simulate
 
-if TYPE_CHECKING:
-    from jepsen_like import faults
-    from jepsen_like.injection.missed_faults import FaultMissedWarning
-    from jepsen_like.injection.timeline import Timeline
-    from jepsen_like.injection.traffic import FaultMissed
-    from jepsen_like.injection.unseen_exceptions import UnseenExceptionWarning
-    from jepsen_like.real.async_cluster import AsyncApplication, AsyncFault, AsyncRaftCluster
-    from jepsen_like.real.handles import ActiveFault, Application, Chaos
-    from jepsen_like.real.raft_cluster import RaftCluster
-    from jepsen_like.real.system import HostFailed
-    from jepsen_like.user.client import Operation, SimulatedClient
-    from jepsen_like.user.cluster import SimulatedApplication, SimulatedCluster
-    from jepsen_like.user.injector import SimulatedFault
-    from jepsen_like.user.outcome import Failure, Report, SimulationFailed, SimulationInvalid
-    from jepsen_like.user.simulate import simulate
-
-__all__ = [
-    "ActiveFault",
-    "Application",
-    "AsyncApplication",
-    "AsyncFault",
-    "AsyncRaftCluster",
-    "Chaos",
-    "Failure",
-    "FaultMissed",
-    "FaultMissedWarning",
-    "HostFailed",
-    "Operation",
-    "RaftCluster",
-    "Report",
-    "SimulatedApplication",
-    "SimulatedClient",
-    "SimulatedCluster",
-    "SimulatedFault",
-    "SimulationFailed",
-    "SimulationInvalid",
-    "Timeline",
-    "UnseenExceptionWarning",
-    "faults",
-    "simulate",
-]
-
-_MODULES = {
-    "ActiveFault": "jepsen_like.real.handles",
-    "Application": "jepsen_like.real.handles",
-    "AsyncApplication": "jepsen_like.real.async_cluster",
-    "AsyncFault": "jepsen_like.real.async_cluster",
-    "AsyncRaftCluster": "jepsen_like.real.async_cluster",
-    "Chaos": "jepsen_like.real.handles",
-    "Failure": "jepsen_like.user.outcome",
-    "FaultMissed": "jepsen_like.injection.traffic",
-    "FaultMissedWarning": "jepsen_like.injection.missed_faults",
-    "HostFailed": "jepsen_like.real.system",
-    "Operation": "jepsen_like.user.client",
-    "RaftCluster": "jepsen_like.real.raft_cluster",
-    "Report": "jepsen_like.user.outcome",
-    "SimulatedApplication": "jepsen_like.user.cluster",
-    "SimulatedClient": "jepsen_like.user.client",
-    "SimulatedCluster": "jepsen_like.user.cluster",
-    "SimulatedFault": "jepsen_like.user.injector",
-    "SimulationFailed": "jepsen_like.user.outcome",
-    "SimulationInvalid": "jepsen_like.user.outcome",
-    "Timeline": "jepsen_like.injection.timeline",
-    "UnseenExceptionWarning": "jepsen_like.injection.unseen_exceptions",
-    "simulate": "jepsen_like.user.simulate",
-}
-
-
-def __getattr__(name: str) -> object:
-    """Import public names lazily, because every pytest run loads this package and most runs need no simulator."""
-    if name == "faults":
-        return importlib.import_module("jepsen_like.faults")
-    if name not in _MODULES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    importlib.import_module("raftlog.util.startup")  # must precede the other imports
-    return getattr(importlib.import_module(_MODULES[name]), name)
+__all__ = [name for name in dir() if name[0] != "_"]

@@ -30,7 +30,6 @@ from raftlog.util import startup as _startup  # noqa: F401 - must precede the ot
 
 # isort: split
 from raftlog.util import fork_safety as _forks  # noqa: F401 - fork hooks must precede gRPC
-from raftlog.util.aliases import keep_old_paths as _keep_old_paths
 from raftlog.util.lazy_import import exported_names as _exported_names
 from raftlog.util.version import __version__ as __version__
 
@@ -115,7 +114,5 @@ lazy from raftlog.transport.tls import TlsFiles as TlsFiles
 lazy from raftlog.util.timestamps import parse_datetime as parse_datetime
 lazy from raftlog.util.units import parse_duration as parse_duration
 lazy from raftlog.util.units import parse_size as parse_size
-
-_keep_old_paths()
 
 __all__ = list(_exported_names(globals()))

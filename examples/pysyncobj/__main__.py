@@ -9,11 +9,7 @@ from pathlib import Path
 import click
 
 from examples.pysyncobj.system import OnSyncObj, PySyncObj
-from jepsen_like.real.runs.run import run
-from jepsen_like.real.trial import Trial
-from jepsen_like.report.pages.files import write_index
-from jepsen_like.util.exit_codes import Exit
-from jepsen_like.workloads.registry import WORKLOADS
+from jepsen_like.adapter import WORKLOADS, Exit, Trial, run, write_index
 
 RATE = 8.0
 """Operations per second per client. Without faults, a response takes 0.1 s, which is two PySyncObj ticks."""

@@ -20,7 +20,7 @@ import msgspec
 
 import pysyncobj
 from examples.pysyncobj.setting import NodeSetting
-from jepsen_like.real.control import Done
+from jepsen_like.adapter import Done
 from pysyncobj import journal
 from pysyncobj.node import TCPNode  # noqa: PLW0406 - the library has the name of this folder
 

@@ -1,6 +1,6 @@
 """The settings with which `examples.pysyncobj.system` starts a PySyncObj node as a process."""
 
-from jepsen_like.real.control import Setting
+from jepsen_like.adapter import Setting
 
 
 class NodeSetting(Setting, frozen=True, kw_only=True):

@@ -12,18 +12,22 @@ from typing import Any
 import msgspec
 
 from examples.pysyncobj.setting import NodeSetting
+from jepsen_like.adapter import (
+    DEADLINE,
+    CheckerVerdict,
+    Host,
+    Index,
+    Network,
+    NodeCluster,
+    Refusal,
+    Request,
+    Trial,
+    Workload,
+    reserve_ports,
+)
 from jepsen_like.check import History, Value
 from jepsen_like.faults import AnyFault, Transfer
-from jepsen_like.real.network.network import Network
-from jepsen_like.real.nodes.cluster_base import NodeCluster
-from jepsen_like.real.nodes.host import Host
-from jepsen_like.real.system import DEADLINE
-from jepsen_like.real.trial import Trial
-from jepsen_like.workloads.workload import CheckerVerdict, Request, Workload
 from raftlog import CallFailed, CallUnknown
-from raftlog.client.cluster_file import reserve_ports
-from raftlog.core.ids import Index
-from raftlog.machine.result import Refusal
 
 COMMAND = (sys.executable, "-m", "examples.pysyncobj.node")
 _POLL = 0.1

@@ -8,8 +8,6 @@
 - `verdict`, `errors`, `values`: result types, exceptions, and hashable forms of values.
 """
 
-from typing import TYPE_CHECKING
-
 from jepsen_like.check.errors import Malformed, Unreadable, UnsupportedHistory
 from jepsen_like.check.formats import FORMATS, read_edn_history, read_jepsen_log, read_kv_edn, write_edn
 from jepsen_like.check.formats.edn import Keyword, edn, read_edn
@@ -97,6 +95,3 @@ __all__ = [
     "write_edn",
     "write_jsonl",
 ]
-
-if TYPE_CHECKING:  # former names, which `raftlog.util.aliases` provides at run time
-    Misused = UnsupportedHistory

@@ -13,8 +13,6 @@ The class names are tags in saved plans, so a renamed class must keep its tag.
 - `disk_fault_budget` and `quorums`: limits that keep faults within what Raft tolerates.
 """
 
-from typing import TYPE_CHECKING
-
 from jepsen_like.faults.archives_and_links import (
     ArchiveFault,
     ArchiveOnce,
@@ -156,7 +154,6 @@ __all__ = [
     "MachineName",
     "Maintenance",
     "MaintenanceName",
-    "Maroon",
     "MemberChange",
     "MoveScenario",
     "NetworkConditions",
@@ -201,12 +198,3 @@ __all__ = [
     "name",
     "with_leader_named",
 ]
-
-Maroon = IsolatedLeader
-"""An alias of `IsolatedLeader`, kept for compatibility."""
-
-
-if TYPE_CHECKING:  # former names, which `raftlog.util.aliases` provides at run time
-    from raftlog.testing.network import Weather as Weather
-
-    LATER = NEXT_RELEASE

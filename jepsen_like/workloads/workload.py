@@ -146,9 +146,3 @@ def check_history(checker: str, history: History, initial: Value = None) -> Chec
 def verdict_of(checker: str, finding: Finding) -> CheckerVerdict:
     """Convert a checker function's `Finding` to a `CheckerVerdict` with the given checker name."""
     return CheckerVerdict(checker, finding.verdict, tuple(str(anomaly) for anomaly in finding.anomalies))
-
-
-Judged = CheckerVerdict
-judged = check_history
-told = verdict_of
-"""Former names, kept as aliases for existing workloads."""

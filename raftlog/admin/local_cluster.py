@@ -32,13 +32,13 @@ from raftlog.client.cluster_file import (
     DEFAULT_NODES,
     FORMAT,
     LOCALHOST,
-    ClusterFailed,
     ClusterFile,
     NodeEntry,
     copy_warning,
     record_location,
     reserve_ports,
 )
+from raftlog.client.cluster_file import ClusterFailed as ClusterFailed
 from raftlog.core.ids import ClusterId, NodeId
 from raftlog.machine.naming import SHORT_NAMES, MachineFlag, spec_of_class, why_not_importable
 from raftlog.node.membership.removal import EXIT_CODE

@@ -11,37 +11,18 @@
 `raftlog docs archive` is the manual.
 """
 
-from typing import TYPE_CHECKING
+from raftlog.archive.errors import ArchiveDamaged as ArchiveDamaged
+from raftlog.archive.errors import ArchiveError as ArchiveError
+from raftlog.archive.errors import NotArchived as NotArchived
+from raftlog.archive.errors import ReplayFailed as ReplayFailed
+from raftlog.archive.errors import StoreFailed as StoreFailed
+from raftlog.util.lazy_import import exported_names as _exported_names
 
-from raftlog.archive.errors import ArchiveDamaged, ArchiveError, NotArchived, ReplayFailed, StoreFailed
-from raftlog.util.lazy_import import lazy_getattr
+# Lazy, because every command imports the errors.
+lazy from raftlog.archive.archive import Archive as Archive
+lazy from raftlog.archive.reading.commands import PastCommand as PastCommand
+lazy from raftlog.archive.reading.comparison import Changed as Changed
+lazy from raftlog.archive.reading.comparison import Differences as Differences
+lazy from raftlog.archive.reading.past import Past as Past
 
-if TYPE_CHECKING:
-    from raftlog.archive.archive import Archive
-    from raftlog.archive.reading.commands import PastCommand
-    from raftlog.archive.reading.comparison import Changed, Differences
-    from raftlog.archive.reading.past import Past
-else:  # every command imports the errors
-    __getattr__ = lazy_getattr(
-        __name__,
-        {
-            "Archive": "raftlog.archive.archive",
-            "Changed": "raftlog.archive.reading.comparison",
-            "Differences": "raftlog.archive.reading.comparison",
-            "Past": "raftlog.archive.reading.past",
-            "PastCommand": "raftlog.archive.reading.commands",
-        },
-    )
-
-__all__ = [
-    "Archive",
-    "ArchiveDamaged",
-    "ArchiveError",
-    "Changed",
-    "Differences",
-    "NotArchived",
-    "Past",
-    "PastCommand",
-    "ReplayFailed",
-    "StoreFailed",
-]
+__all__ = list(_exported_names(globals()))

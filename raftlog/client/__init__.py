@@ -13,73 +13,28 @@
 - `health`, `tracing`: the health check, and the spans of calls for OpenTelemetry.
 """
 
-from typing import TYPE_CHECKING
+from raftlog.util.lazy_import import exported_names as _exported_names
 
-from raftlog.util.lazy_import import lazy_getattr
+# Lazy, because nodes and `raftlog cluster` need only a few of the modules.
+lazy from raftlog.client.blocking import BlockingCalls as BlockingCalls
+lazy from raftlog.client.blocking import BlockingClient as BlockingClient
+lazy from raftlog.client.client import Client as Client
+lazy from raftlog.client.methods import Calls as Calls
+lazy from raftlog.client.methods import Proxy as Proxy
+lazy from raftlog.client.options import ClientLimits as ClientLimits
+lazy from raftlog.client.outcome import BatchError as BatchError
+lazy from raftlog.client.outcome import Failed as Failed
+lazy from raftlog.client.outcome import Ok as Ok
+lazy from raftlog.client.outcome import Outcome as Outcome
+lazy from raftlog.client.outcome import Unknown as Unknown
+lazy from raftlog.client.pipeline import Pipeline as Pipeline
+lazy from raftlog.client.subscription import Batch as Batch
+lazy from raftlog.client.subscription import Subscription as Subscription
+lazy from raftlog.client.subscription import disconnected as disconnected
+lazy from raftlog.client.subscription_errors import Compacted as Compacted
+lazy from raftlog.client.subscription_errors import HistoryChanged as HistoryChanged
+lazy from raftlog.client.subscription_errors import SubscriptionRefused as SubscriptionRefused
+lazy from raftlog.client.subscription_errors import TooManySubscribers as TooManySubscribers
+lazy from raftlog.transport.client.consistency import Level as Level
 
-if TYPE_CHECKING:
-    from raftlog.client.blocking import BlockingCalls, BlockingClient
-    from raftlog.client.client import Client
-    from raftlog.client.methods import Calls, Proxy
-    from raftlog.client.options import ClientLimits, Limits
-    from raftlog.client.outcome import BatchError, Failed, Ok, Outcome, Unknown
-    from raftlog.client.pipeline import Pipeline
-    from raftlog.client.subscription import Batch, Subscription, disconnected
-    from raftlog.client.subscription_errors import (
-        Compacted,
-        HistoryChanged,
-        SubscriptionRefused,
-        TooManySubscribers,
-    )
-    from raftlog.transport.client.consistency import Level
-else:  # nodes and `raftlog cluster` need only a few of the modules
-    __getattr__ = lazy_getattr(
-        __name__,
-        {
-            "Batch": "raftlog.client.subscription",
-            "BatchError": "raftlog.client.outcome",
-            "BlockingCalls": "raftlog.client.blocking",
-            "BlockingClient": "raftlog.client.blocking",
-            "Calls": "raftlog.client.methods",
-            "Client": "raftlog.client.client",
-            "ClientLimits": "raftlog.client.options",
-            "Compacted": "raftlog.client.subscription_errors",
-            "Failed": "raftlog.client.outcome",
-            "HistoryChanged": "raftlog.client.subscription_errors",
-            "Level": "raftlog.transport.client.consistency",
-            "Limits": "raftlog.client.options",
-            "Ok": "raftlog.client.outcome",
-            "Outcome": "raftlog.client.outcome",
-            "Pipeline": "raftlog.client.pipeline",
-            "Proxy": "raftlog.client.methods",
-            "Subscription": "raftlog.client.subscription",
-            "SubscriptionRefused": "raftlog.client.subscription_errors",
-            "TooManySubscribers": "raftlog.client.subscription_errors",
-            "Unknown": "raftlog.client.outcome",
-            "disconnected": "raftlog.client.subscription",
-        },
-    )
-
-__all__ = [
-    "Batch",
-    "BatchError",
-    "BlockingCalls",
-    "BlockingClient",
-    "Calls",
-    "Client",
-    "ClientLimits",
-    "Compacted",
-    "Failed",
-    "HistoryChanged",
-    "Level",
-    "Limits",
-    "Ok",
-    "Outcome",
-    "Pipeline",
-    "Proxy",
-    "Subscription",
-    "SubscriptionRefused",
-    "TooManySubscribers",
-    "Unknown",
-    "disconnected",
-]
+__all__ = list(_exported_names(globals()))

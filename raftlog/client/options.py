@@ -1,13 +1,11 @@
 """Client configuration: the public `ClientLimits`, and the `EngineOptions` that a client passes to its engines."""
 
 from dataclasses import dataclass, field
-from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
 from raftlog.machine.builtin.sessions import DEFAULT_TTL
 from raftlog.transport.client.frames import Routing
-from raftlog.util.aliases import former_keywords
 from raftlog.util.units import Duration, to_seconds
 
 
@@ -93,16 +91,6 @@ class ClientLimits:
             raise ValueError("spread must be 1 to 6,000, and window_calls positive")
 
 
-_FORMER_FIELDS = {
-    "patience": "silence_timeout",
-    "dial_patience": "dial_timeout",
-    "fruitless": "refusal_timeout",
-}
-ClientLimits.__init__ = former_keywords(**_FORMER_FIELDS)(ClientLimits.__init__)  # type: ignore[method-assign]
-for _old, _new in _FORMER_FIELDS.items():
-    setattr(ClientLimits, _old, property(attrgetter(_new)))
-
-
 ANY_CLUSTER = ClusterId(0)
 SESSION_TTL = DEFAULT_TTL / 1_000
 """The default number of seconds for which nodes keep an inactive session."""
@@ -127,7 +115,3 @@ class EngineOptions:
     cluster_id: ClusterId = ANY_CLUSTER
     """The only cluster to accept. With 0, the engine binds to the first cluster that responds."""
     limits: ClientLimits = field(default_factory=ClientLimits)
-
-
-Limits = ClientLimits
-"""The name of `ClientLimits` in earlier releases."""

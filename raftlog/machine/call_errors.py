@@ -198,9 +198,3 @@ def call_error(method: str, result: Result) -> CallError:
 
 def _read_refusal(result: Result) -> Refusal:
     return msgspec.msgpack.decode(result.body, type=Refusal)
-
-
-# Task queues pass these exceptions by module and name to processes that may run an earlier release.
-for _value in list(globals().values()):
-    if isinstance(_value, type) and _value.__module__ == __name__:
-        _value.__module__ = "raftlog.machine.calls"

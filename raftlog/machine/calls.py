@@ -11,7 +11,27 @@ from typing import Any
 import msgspec
 from msgspec.structs import astuple
 
-from raftlog.machine.call_errors import ArgumentsRefused, InvalidArgument, UnencodableArgument, call_error
+# Task queues pickle call errors, and a process of 0.6.0 names this module as their home.
+from raftlog.machine.call_errors import (  # noqa: F401
+    AnswerGone,
+    ArgumentsRefused,
+    BadCommand,
+    CallError,
+    CallFailed,
+    CallForbidden,
+    CallTooLarge,
+    CallUnknown,
+    IdempotencyKeyReused,
+    InvalidArgument,
+    LeadershipLost,
+    MachineFault,
+    OutOfOrder,
+    SessionExpired,
+    SessionLost,
+    Skipped,
+    UnencodableArgument,
+    call_error,
+)
 from raftlog.machine.method import Call, Method, QueryMethod
 from raftlog.machine.result import Kind, Refusal, Result
 from raftlog.machine.serialization import MachineRefused

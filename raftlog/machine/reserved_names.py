@@ -18,7 +18,7 @@ from raftlog.machine.inheritance import as_written
 from raftlog.machine.method import Method
 from raftlog.machine.saving.strategy import SNAPSHOT_METHODS
 from raftlog.machine.serialization import MachineRefused
-from raftlog.machine.state_machine import FormerMembers, StateMachine
+from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.util.annotations import annotations_of, signature_of
 
@@ -42,7 +42,7 @@ def check_reserved_names(machine: type[StateMachine], make: Callable[[], object]
         raise MachineRefused(problem)
     # An attribute need not be annotated, and then only an instance shows it.
     for name in vars(make()):
-        if name in _attributes(Machine) or (name in _methods(Machine) and name not in vars(FormerMembers)):
+        if name in _attributes(Machine) or name in _methods(Machine):
             raise MachineRefused(f"{machine.__name__}.{name} {_TAKEN}")
 
 
@@ -123,9 +123,6 @@ def _collision(machine: type[Machine], owner: type, name: str, *, is_in_body: bo
             is_hidden = is_in_body and name in internal_state(machine)
             if is_state or is_hidden or inspect.isfunction(_function_of(member)):
                 return f"has the name of an attribute in which {base.__name__} keeps its state: rename it"
-    if name in vars(FormerMembers):  # raftlog calls these only if the class body defines them
-        is_called = is_in_body and name in _methods(machine)
-        return "has the name of a method that raftlog calls: rename it" if is_called else None
     if (original := _methods(machine).get(name)) is None or not (is_in_body or is_state):
         return None
     if is_state:

@@ -1,7 +1,6 @@
 """`StateMachine`, the byte-level interface of every state machine, and the `Context` in which a command runs.
 
-Most users subclass `Machine` (`typed_machine`), which implements this interface with typed methods. The helpers at
-the end keep classes working that define the members of `protocols` under their names from earlier releases.
+Most users subclass `Machine` (`typed_machine`), which implements this interface with typed methods.
 """
 
 import copy
@@ -11,7 +10,7 @@ from contextlib import AbstractContextManager, contextmanager
 from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
 from random import Random
-from typing import Any, ClassVar, Literal, TypeAlias
+from typing import Any, ClassVar, Literal
 from uuid import UUID
 
 from raftlog.core.entry import Command
@@ -31,7 +30,6 @@ from raftlog.core.versions import (
     SEEDS_BY_TIME,
 )
 from raftlog.machine.event import MAX_BYTES_PER_COMMAND, AnyEvent, EventBuffer, check_events
-from raftlog.machine.protocols import Detail
 from raftlog.machine.result import Result
 from raftlog.machine.saving.attributes import ClassState
 from raftlog.machine.serialization import MachineRefused, as_tuple
@@ -616,7 +614,7 @@ class StateMachine(ABC):
         """
         super().__init_subclass__()
         cls._raftlog_body = tuple(vars(cls))
-        keep_former_names(cls)
+        _check_retired_methods(cls)
         if type(cls.version) is not int or cls.version < 1:
             raise MachineRefused(
                 f"{cls.__name__}.version is {cls.version!r}: it counts the versions of the class, from 1 on, so give "
@@ -739,78 +737,31 @@ class ApplyStopped(Portable, Exception):
         self.cause = cause
 
 
-Parts: TypeAlias = Iterable[tuple[str, Iterable[bytes]]]
+RETIRED_METHODS = {
+    "_use_folder": "use_scratch_folder",
+    "_discard": "remove_scratch_files",
+    "_write_shared": "write_shared",
+    "_restore_shared": "restore_shared",
+    "_reach_version": "reach_version",
+    "_written_as": "snapshot_version",
+    "_leave_out": "shift_times",
+    "_common": "state_parts",
+    "_parts": "state_parts",
+}
+"""The methods that raftlog no longer calls, each with its successor in `protocols`."""
 
-_FORMER = (
-    {
-        "_captured_beside": "_captured_beside",
-        "_use_folder": "use_scratch_folder",
-        "_discard": "remove_scratch_files",
-    },
-    {"_write_shared": "write_shared", "_restore_shared": "restore_shared", "_dropped": "dropped_bytes"},
-    {"_reach_version": "reach_version", "_written_as": "snapshot_version"},
-    {"_leave_out": "shift_times"},
-)
-"""For each protocol, the current name of each former member name. A class may inherit some of the members."""
+stored_class_adapters: dict[str, Callable[[type], None]] = {}
+"""For each module that was loaded from stored sources, what adapts its classes with `RETIRED_METHODS`."""
 
 
-class FormerMembers:
-    """The default implementations that state machines of earlier releases inherited, under their former names."""
-
-    _captured_beside = False
-    _dropped = 0
-
-    _use_folder = _discard = _reach_version = _leave_out = lambda self, *_: None
-
-    def _written_as(self: Any, version: int) -> int:
-        class_version: int = type(self).version
-        return (
-            min(class_version, version) if self._state is not None and self._state.by_name else class_version
+def _check_retired_methods(cls: type) -> None:
+    """Reject a class whose method raftlog would silently not call. Stored sources cannot be edited, and are adapted."""
+    retired = next((name for name in RETIRED_METHODS if callable(vars(cls).get(name))), None)
+    if retired is None:
+        return
+    if (adapt := stored_class_adapters.get(cls.__module__)) is None:
+        raise MachineRefused(
+            f"{cls.__name__}.{retired} has the name of a method that raftlog no longer calls: define "
+            f"{RETIRED_METHODS[retired]} instead, or rename it if it is a helper of your own"
         )
-
-    def _common(self: Any) -> Iterable[bytes]:
-        return self.write(self.capture())  # type: ignore[no-any-return]
-
-    def _parts(self: Any, view: Any, *, named: bool) -> Parts:
-        return [(self.name, self.write(view))]
-
-
-def inherit_former_names(root: type) -> None:
-    """Copy the members of `FormerMembers` to `root`, so that its subclasses can still call them."""
-    for name, member in vars(FormerMembers).items():
-        if not name.startswith("__"):
-            setattr(root, name, member)
-
-
-def keep_former_names(cls: Any) -> None:
-    """Give a class both the former and the current name of each protocol member that it defines under either name."""
-    defined = dict(vars(cls))
-    for members in _FORMER:
-        for former, name in members.items():
-            if name in defined:
-                setattr(cls, former, defined[name])
-            elif defined.keys() & members.keys() and hasattr(cls, former):  # `_dropped` may be data
-                setattr(cls, name, getattr(cls, former))
-    # `state_parts` replaced two methods with other signatures, so it needs adapters instead of aliases.
-    if "state_parts" in defined:
-        cls._common, cls._parts = _by_former_names(defined["state_parts"])
-    elif defined.keys() & {"_common", "_parts"}:
-        cls.state_parts = _state_parts
-
-
-def _state_parts(self: Any, view: Any, detail: Detail) -> Parts:
-    return [(self.name, self._common())] if detail == "quick" else self._parts(view, named=detail == "named")
-
-
-def _by_former_names(state_parts: Callable[..., Any]) -> tuple[Callable[..., Any], Callable[..., Any]]:
-    def common(self: Any) -> Iterator[bytes]:
-        for _, pieces in state_parts(self, self.capture(), "quick"):
-            yield from pieces
-
-    def parts(self: Any, view: Any, *, named: bool) -> Parts:
-        return state_parts(self, view, "named" if named else "whole")  # type: ignore[no-any-return]
-
-    return common, parts
-
-
-inherit_former_names(StateMachine)
+    adapt(cls)

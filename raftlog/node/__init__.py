@@ -30,17 +30,10 @@ entry is committed, `ApplyQueue` applies it, and `ProposalQueue` delivers each r
 - `limits`, `metrics`, `core_logging`: memory limits, counters and log lines.
 """
 
-from typing import TYPE_CHECKING
+from raftlog.node.limits import NodeLimits as NodeLimits
+from raftlog.util.lazy_import import exported_names as _exported_names
 
-from raftlog.node.limits import NodeLimits
-from raftlog.util.lazy_import import lazy_getattr
+# Lazy, because other packages need parts of this one, and no node.
+lazy from raftlog.node.node import Node as Node
 
-if TYPE_CHECKING:
-    from raftlog.node.node import Node
-else:  # other packages need parts of this one, and no node
-    __getattr__ = lazy_getattr(__name__, {"Node": "raftlog.node.node"})
-
-__all__ = ["Limits", "Node", "NodeLimits"]
-
-Limits = NodeLimits
-"""The name of `NodeLimits` in earlier releases."""
+__all__ = list(_exported_names(globals()))

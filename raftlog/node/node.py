@@ -68,7 +68,6 @@ from raftlog.transport.peer.bulk import Bulk, NoBulk
 from raftlog.transport.peer.codec import encode_frame, lane_of
 from raftlog.transport.peer.connection_log import OnEvent
 from raftlog.transport.peer.port import Frame, Transport
-from raftlog.util.aliases import former_keywords
 from raftlog.util.clock import Clock
 from raftlog.util.event_loop import future_of_callback
 from raftlog.util.failpoints import INERT, FailpointError, Failpoints
@@ -116,7 +115,6 @@ class Node:
             await node.drain(grace=5.0)
     """
 
-    @former_keywords(replays="snapshot_builder", moved="new_addresses")
     def __init__(
         self,
         *,

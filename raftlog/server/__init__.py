@@ -17,40 +17,17 @@ Start reading at `server`, which wires the other modules together.
   connects prints and breakpoints to a developer.
 """
 
-from typing import TYPE_CHECKING
+from raftlog.util.lazy_import import exported_names as _exported_names
 
-from raftlog.util.lazy_import import lazy_getattr
+# Lazy, because importing all of these takes longer than most commands run.
+lazy from raftlog.server.address import Address as Address
+lazy from raftlog.server.address import BadAddress as BadAddress
+lazy from raftlog.server.errors import CannotServe as CannotServe
+lazy from raftlog.server.machine_loader import BadMachine as BadMachine
+lazy from raftlog.server.machine_loader import load_machine as load_machine
+lazy from raftlog.server.options import BadOptions as BadOptions
+lazy from raftlog.server.options import ServeOptions as ServeOptions
+lazy from raftlog.server.options import check_name as check_name
+lazy from raftlog.server.server import Server as Server
 
-if TYPE_CHECKING:
-    from raftlog.server.address import Address, BadAddress
-    from raftlog.server.errors import CannotServe
-    from raftlog.server.machine_loader import BadMachine, load_machine
-    from raftlog.server.options import BadOptions, ServeOptions, check_name
-    from raftlog.server.server import Server
-else:  # import lazily: importing all of these takes longer than most `raftlog` commands run
-    __getattr__ = lazy_getattr(
-        __name__,
-        {
-            "Address": "raftlog.server.address",
-            "BadAddress": "raftlog.server.address",
-            "BadMachine": "raftlog.server.machine_loader",
-            "BadOptions": "raftlog.server.options",
-            "CannotServe": "raftlog.server.errors",
-            "ServeOptions": "raftlog.server.options",
-            "Server": "raftlog.server.server",
-            "check_name": "raftlog.server.options",
-            "load_machine": "raftlog.server.machine_loader",
-        },
-    )
-
-__all__ = [
-    "Address",
-    "BadAddress",
-    "BadMachine",
-    "BadOptions",
-    "CannotServe",
-    "ServeOptions",
-    "Server",
-    "check_name",
-    "load_machine",
-]
+__all__ = list(_exported_names(globals()))

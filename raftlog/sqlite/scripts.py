@@ -173,8 +173,6 @@ class SqlScript:
         self._steps = [ScriptStep(*step) for step in steps]
         self._whole = True
 
-    gather = merge_remaining  # its name in earlier releases
-
     def rest(self) -> list[ScriptStep]:
         """Remove and return the pending steps. At the end of a script, first check that none are `waiting`."""
         steps, self._steps = self._steps, []

@@ -19,33 +19,22 @@ Terms:
 - *quarantine*: renaming a damaged file to `*.bad`, which nodes never read again.
 """
 
-from typing import TYPE_CHECKING
+from raftlog.storage.directory.identity import DirectoryIdentity as DirectoryIdentity
+from raftlog.storage.directory.identity import check_machine_name as check_machine_name
+from raftlog.storage.directory.identity import load_or_create as load_or_create
+from raftlog.storage.disk import Disk as Disk
+from raftlog.storage.disk import DiskError as DiskError
+from raftlog.storage.disk import DiskFull as DiskFull
+from raftlog.storage.disk import NoMoreFiles as NoMoreFiles
+from raftlog.storage.errors import CompactedLog as CompactedLog
+from raftlog.storage.errors import Damage as Damage
+from raftlog.storage.errors import LogDamaged as LogDamaged
+from raftlog.storage.errors import StorageRefused as StorageRefused
+from raftlog.storage.local_disk import LocalDisk as LocalDisk
+from raftlog.storage.segments.records import GroupWrite as GroupWrite
+from raftlog.util.lazy_import import exported_names as _exported_names
 
-from raftlog.storage.directory.identity import DirectoryIdentity, check_machine_name, load_or_create
-from raftlog.storage.disk import Disk, DiskError, DiskFull, NoMoreFiles
-from raftlog.storage.errors import CompactedLog, Damage, LogDamaged, StorageRefused
-from raftlog.storage.local_disk import LocalDisk
-from raftlog.storage.segments.records import GroupWrite
-from raftlog.util.lazy_import import lazy_getattr
+# Lazy, because reading backups or reporting damage does not need the log.
+lazy from raftlog.storage.wal import Wal as Wal
 
-if TYPE_CHECKING:
-    from raftlog.storage.wal import Wal
-else:  # imported lazily: reading backups or reporting damage does not need the log
-    __getattr__ = lazy_getattr(__name__, {"Wal": "raftlog.storage.wal"})
-
-__all__ = [
-    "CompactedLog",
-    "Damage",
-    "DirectoryIdentity",
-    "Disk",
-    "DiskError",
-    "DiskFull",
-    "GroupWrite",
-    "LocalDisk",
-    "LogDamaged",
-    "NoMoreFiles",
-    "StorageRefused",
-    "Wal",
-    "check_machine_name",
-    "load_or_create",
-]
+__all__ = list(_exported_names(globals()))

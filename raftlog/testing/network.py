@@ -66,9 +66,6 @@ class NetworkConditions:
 Resets: TypeAlias = Literal["none", "crashes", "crashes and cuts"]
 """The faults that make nodes lose their connections at once. Nodes notice other faults only by timeouts."""
 
-Weather = NetworkConditions
-"""An alias of `NetworkConditions`, used by fault plans that were written for earlier releases."""
-
 
 class HostComponent(Protocol):
     """A component that lives on a host and ends when the host crashes."""

@@ -65,7 +65,3 @@ class TransportLimits:
     def queue_bytes(self, lane: Lane) -> int:
         """Return the capacity of a lane's queue."""
         return self.urgent_bytes if lane is Lane.URGENT else self.bulk_bytes
-
-
-Limits = TransportLimits
-"""The name of `TransportLimits` in earlier releases."""

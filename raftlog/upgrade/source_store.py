@@ -42,6 +42,7 @@ from raftlog.machine.code.sources import (
     sources_of,
 )
 from raftlog.machine.state_machine import StateMachine
+from raftlog.past.stored_imports import serve_stored_imports
 from raftlog.util.fsync import sync_file, write_in_steps
 from raftlog.util.private_files import FILE_MODE, FOLDER_MODE
 from raftlog.util.stray_files import list_folder
@@ -409,6 +410,7 @@ def load_stored_class(folder: Path, spec: str = "") -> type[StateMachine]:
             raise CodeUnusable(f"the compiled module {source.name} has been replaced, and is not stored")
     is_imported = module != "__main__" and module in sys.modules
     pin_for_good(sources)
+    serve_stored_imports({source.name: source.text for source in sources})
     try:
         with importing_machine():
             loaded: object = import_module(_SCRIPT if module == "__main__" else module)

@@ -17,5 +17,5 @@
 - `hash_seed`: the seed behind the order of sets, and the restart with another seed.
 - `log_events`: the stable names of log events.
 - `failpoints`: fault injection for tests.
-- `lazy_import`, `aliases`, `alias_table`: lazy package attributes; old import paths and names.
+- `lazy_import`: the names that a package exports lazily, and hiding slow optional packages.
 """

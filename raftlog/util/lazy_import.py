@@ -1,23 +1,9 @@
 """Lazy imports, which keep the command line fast to start: a package loads a module when one of its names is used."""
 
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from importlib import import_module
 from types import ModuleType
-
-
-def lazy_getattr(package: str, homes: Mapping[str, str]) -> Callable[[str], object]:
-    """Return a `__getattr__` for a package that imports names lazily. `homes` maps each name to its module."""
-
-    def resolve(name: str) -> object:
-        if (submodule := f"{package}.{name}") in homes.values():
-            return import_module(submodule)
-        if name not in homes:
-            raise AttributeError(f"module {package!r} has no attribute {name!r}")
-        return getattr(import_module(homes[name]), name)
-
-    return resolve
 
 
 @contextmanager

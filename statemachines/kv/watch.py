@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, suppress
 from datetime import datetime
 from itertools import groupby
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 from raftlog import (
     BlockingClient,
@@ -302,8 +302,3 @@ async def change_pages(
     finally:
         if follower is not None:
             await follower.close()
-
-
-if TYPE_CHECKING:  # former names, which `raftlog.util.aliases` provides at run time
-    MOST = PAGE_KEYS
-    Present = InitialScan

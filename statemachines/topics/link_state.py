@@ -18,7 +18,6 @@ Terms:
 
 import re
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -444,7 +443,3 @@ def _source_and_targets(link: Link) -> tuple[tuple[str, ...], set[tuple[str, ...
             return (link.machine, ""), {(link.topic,)}
         case FillLink():
             return (link.topic,), {(link.machine, link.table.lower()), (link.refused,)}
-
-
-if TYPE_CHECKING:  # former names, which `raftlog.util.aliases` provides at run time
-    MOST_LINKS = MAX_LINKS

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.cli.commands.docs import FORMER_NAMES, LINK, find_page, find_section, pages
+from raftlog.cli.commands.docs import LINK, find_page, pages
 from raftlog.cli.reference import MODULE_ROW
 from tests.docs.pages import blocks
 from tests.support import ROOT
@@ -35,8 +35,7 @@ def test_the_list_has_every_page_under_a_name_of_its_own() -> None:
     "name, file",
     [
         ("locks", "docs/locks.md"),
-        ("docs/failpoints.md", "docs/contributing/failpoints.md"),  # as nodes of 0.1.0 cite it
-        ("changing", "docs/class-upgrades.md"),
+        ("docs/failpoints.md", "docs/contributing/failpoints.md"),
         ("Changelog", "CHANGELOG.md"),
         ("raftlog.service", "docs/deploy/raftlog.service"),
     ],
@@ -94,27 +93,6 @@ def test_an_unknown_section_shows_the_whole_page_and_lists_its_sections() -> Non
     done = raftlog("docs", "locks#lease")
     assert (done.code, done.out) == (0, find_page("locks").read())
     assert "the-lease" in done.error
-
-
-def test_the_pages_and_sections_that_earlier_releases_cite_exist() -> None:
-    for name in FORMER_NAMES:
-        page, anchor = find_section(name)
-        assert page.read(anchor)
-    for cited in (
-        "changing#a-migration-that-fails",
-        "backup#spread-topics",
-        "cli#status",
-        "cli#values",
-        "kv-history#erase-a-keys-past",
-        "metrics#conditions",
-        "metrics#skipped-checks",
-        "upgrading#if-replay-differs",
-        "history#undo-one-command",
-        "links#backups",
-    ):
-        page, anchor = find_section(cited)
-        assert anchor
-        assert page.read(anchor)
 
 
 @pytest.mark.medium

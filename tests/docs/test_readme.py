@@ -76,7 +76,4 @@ def test_architecture_lists_every_package() -> None:
     packages = {path.parent.name for path in ROOT.glob("raftlog/*/__init__.py")}
     assert set(re.findall(r"^\| `raftlog/(\w+)/` \|", ARCHITECTURE, re.MULTILINE)) == packages
     (diagram,) = blocks(ARCHITECTURE, "text")
-    assert packages - set(diagram.split()) == {
-        "pb",
-        "operations",
-    }  # generated code and former paths have no layer
+    assert packages - set(diagram.split()) == {"pb"}  # generated code has no layer

@@ -1,4 +1,4 @@
-"""The package `raftlog`: it imports no gRPC at first, has the installed version, and keeps former import paths."""
+"""The package `raftlog`: it imports no gRPC at first, exports its names, and has the installed version."""
 
 import importlib.metadata
 import subprocess
@@ -96,17 +96,3 @@ def test_the_package_and_the_changelog_have_the_version() -> None:
     changelog = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
     assert changelog.partition("\n## ")[2].startswith(f"{raftlog.__version__}\n")
     assert raftlog.__version__ == importlib.metadata.version("raftlog")
-
-
-@pytest.mark.medium
-def test_former_import_paths_lead_to_the_present_modules() -> None:
-    modules_after(
-        "from jepsen_like.cluster.blocking import raft_cluster  # the first import: raftlog is not loaded yet\n"
-        "from importlib import import_module\n"
-        "from raftlog.util.aliases import MOVED\n"
-        "for old, new in MOVED.items():\n"
-        "    former, present = import_module(old), import_module(new)\n"
-        "    names = [name for name, value in vars(present).items() if callable(value) and name[0] != '_']\n"
-        "    assert all(getattr(former, name) is getattr(present, name) for name in names), old\n"
-        "    assert former is present or hasattr(former, '__path__'), old\n"
-    )

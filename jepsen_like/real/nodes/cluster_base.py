@@ -17,8 +17,6 @@ from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
 N = TypeVar("N", bound=NodeUnderTest)
 TIMEOUT = 30.0
 """The seconds within which a healthy cluster completes any request, even on a slow host under load."""
-PATIENCE = TIMEOUT
-"""The former name of `TIMEOUT`."""
 START_TIMEOUT = 180.0
 """The seconds after which a node that is starting counts as hung. On a busy host, imports alone take many seconds."""
 _MIN_POLL, _MAX_POLL = 0.05, 0.25

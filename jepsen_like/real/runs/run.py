@@ -37,14 +37,12 @@ from jepsen_like.sim.campaign import build_info
 from jepsen_like.workloads.registry import OVER_HTTP
 from jepsen_like.workloads.workload import CheckerVerdict, Workload
 from raftlog.core.ids import Index
-from raftlog.util.aliases import former_keywords
 
 LEAST_SHARE_OF_SUCCESSES = 0.2
 """The fraction of the planned operations that must succeed for a run to be valid."""
 _DIRECT_POLL_SECONDS = 0.5
 
 
-@former_keywords(say="progress")
 async def run(
     trial: Trial,
     workload: Workload,

@@ -8,7 +8,6 @@ from jepsen_like.check.formats.jsonl import read_jsonl
 from jepsen_like.real.trial import Report
 from jepsen_like.report.pages.index_page import index_page
 from jepsen_like.report.pages.run_page import run_page
-from raftlog.util.aliases import former_keywords
 from raftlog.util.stray_files import list_folder
 
 PAGE = "index.html"
@@ -20,7 +19,6 @@ class NoRun(ValueError):
     """A directory does not hold the files of a finished run."""
 
 
-@former_keywords(folder="directory")
 def report_of(directory: Path) -> Report:
     """Read the report of the run in a directory.
 
@@ -35,7 +33,6 @@ def report_of(directory: Path) -> Report:
         raise NoRun(f"{directory / REPORT} cannot be read: {error}") from error
 
 
-@former_keywords(folder="directory")
 def write_run(directory: Path) -> Path:
     """Write the HTML page for the run in a directory, and return the page's path.
 

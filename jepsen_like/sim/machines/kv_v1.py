@@ -38,7 +38,6 @@ class Store(KeyValue):
     """A key-value store with an additional counter."""
 
     name = "KeyValue"
-    _shares_files: ClassVar[bool] = True
     counts: ClassVar[tuple[str, ...]] = ("tally",)
     """The names of the counter attributes that snapshots include."""
     tally: int = 0
@@ -59,14 +58,18 @@ class Store(KeyValue):
                 setattr(self, name, count)
         super().restore(parts, version)
 
-    def _write_shared(self, view: Any) -> Iterator[bytes | SharedFile]:
+    @property
+    def dropped_bytes(self) -> int:
+        return 0
+
+    def write_shared(self, view: Any) -> Iterator[bytes | SharedFile]:
         """Serialize the state as small shared files, some of which later snapshots reuse."""
         content = msgspec.msgpack.encode(list(self.write(view)))
         for at in range(0, len(content), _SHARED_FILE_BYTES):
             part = content[at : at + _SHARED_FILE_BYTES]
             yield SharedFile(part, len(part))
 
-    def _restore_shared(self, chunks: Iterable[bytes | SharedFile], version: int) -> None:
+    def restore_shared(self, chunks: Iterable[bytes | SharedFile], version: int) -> None:
         files = (chunk for chunk in chunks if isinstance(chunk, SharedFile))
         content = b"".join(piece for file in files for piece in file.pieces())
         self.restore(part_for(self.name, msgspec.msgpack.decode(content, type=list[bytes])), version)

@@ -53,7 +53,6 @@ from raftlog.machine.calls import encode_call
 from raftlog.storage import LogDamaged, StorageRefused
 from raftlog.testing.loop import SimDeadlock, SimLeak, SimLoop
 from raftlog.testing.loop import run as run_loop
-from raftlog.util.aliases import former_keywords
 
 MIN_ACKNOWLEDGED = 10
 """The minimum number of acknowledged operations in a valid run."""
@@ -69,7 +68,6 @@ Only Linux has this directory. Other systems use the default temporary directory
 """
 
 
-@former_keywords(story="workload")
 def run(plan: Plan, *, watch: Watch | None = None, workload: ClientWorkload | None = None) -> Run:
     """Simulate a plan and return the result. The same plan on the same build always gives the same run.
 
@@ -109,7 +107,6 @@ class Simulation:
         entries = simulation.world.committed_log()
     """
 
-    @former_keywords(story="workload")
     def __init__(
         self, plan: Plan, *, watch: Watch | None = None, workload: ClientWorkload | None = None
     ) -> None:

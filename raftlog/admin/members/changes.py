@@ -113,8 +113,6 @@ class Members:
             self._add_known(_members_in(answers.values()))
         raise _no_leader_error(answers)
 
-    look = view  # its name in earlier releases
-
     async def wait_for_leader(self, group: GroupId = META_GROUP) -> MembersView:
         """Return a group's `view`, waiting a few seconds for an election if there is no leader."""
         deadline = asyncio.get_running_loop().time() + _ELECTION_SECONDS

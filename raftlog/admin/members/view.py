@@ -10,7 +10,6 @@ from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, NodeId, Term
 from raftlog.core.membership import Member, Membership
 from raftlog.core.topology import Topology
 from raftlog.node.placement.status import PlacementStatus
-from raftlog.util.aliases import former_keywords
 from raftlog.util.picklable_error import Portable
 
 
@@ -123,12 +122,6 @@ class MembersView:
         """Whether the membership is committed and not in joint consensus."""
         return self.committed == self.index and not self.membership.joint
 
-    @property
-    def decided(self) -> Index:
-        """The name of `committed` in earlier releases."""
-        return self.committed
-
-    @former_keywords(called="key")
     def member(self, key: str) -> Member:
         """Return the member with this name, id, id prefix or address. Raises NoSuchMember."""
         return find_member(self.membership, key)

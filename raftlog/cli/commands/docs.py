@@ -28,52 +28,6 @@ _CITED_MODULES = ("statemachines.sql.rqlite",)
 """Modules that are not public, but whose docstrings a guide cites."""
 _CONTRIBUTORS = "Contributors' guide"
 
-FORMER_NAMES = {
-    "backup#spread-topics": "topics#backups",
-    "change-data-capture": "sql#change-data-capture",
-    "changes": "sql#change-data-capture",
-    "changing": "class-upgrades",
-    "clocks": "troubleshooting#clocks",
-    "console": "cli#console",
-    "database": "sql-drivers",
-    "disk-trouble": "troubleshooting#disks",
-    "divergence": "troubleshooting#divergence",
-    "django": "sql-drivers#django",
-    "docker": "deployment#docker",
-    "effects": "events#side-effects",
-    "embedding": "frameworks#embed-a-node",
-    "formats": "performance#limits",
-    "front-ends": "http#front-ends",
-    "groups": "state-machines#several-state-machines",
-    "history": "archive#point-in-time-recovery",
-    "kafka-protocol": "topics#supported-requests",
-    "kafka-transactions": "topics#transactions",
-    "kv-history": "kv#history",
-    "links": "connectors",
-    "machines": "state-machines",
-    "mistakes": "state-machines#common-mistakes",
-    "multiple-state-machines": "state-machines#several-state-machines",
-    "placement": "sharding#placement",
-    "point-in-time-recovery": "archive#point-in-time-recovery",
-    "production": "deployment",
-    "provoking-errors": "faults#provoke-each-error",
-    "queue": "locks#queue",
-    "raft-cluster": "faults",
-    "read-consistency": "guarantees#read-consistency",
-    "reads": "guarantees#read-consistency",
-    "release-details": "class-upgrades",
-    "rqlite": "sql-drivers#rqlite",
-    "scale": "benchmarks#scale",
-    "side-effects": "events#side-effects",
-    "snapshots": "troubleshooting#snapshots",
-    "spreading": "topics#spreading",
-    "sql-programs": "sql-drivers#other-programs",
-    "timers": "events#timers",
-    "transactions": "topics#transactions",
-    "upgrading#if-replay-differs": "troubleshooting#if-replay-differs",
-}
-"""The present place of each page or section that has moved. Nodes of earlier releases cite those in their messages."""
-
 
 class NoSuchPage(Exception):
     """The manual has no page or section of this name; the message names similar ones."""
@@ -159,15 +113,14 @@ def pages() -> list[Page]:
 
 
 def find_page(name: str) -> Page:
-    """Return the manual page, or the file in docs/deploy, with this name, former name or path.
+    """Return the manual page, or the file in docs/deploy, with this name or path.
 
     Raises:
         NoSuchPage: there is no such page. The message suggests similar names.
     """
     deploy = [Page(file, file.name) for file in _deploy_files()]
     known = {page.name: page for page in (*pages(), *deploy)}
-    wanted = _page_name(name)
-    wanted = FORMER_NAMES.get(wanted, wanted).partition("#")[0]
+    wanted = _page_name(name.partition("#")[0])
     if wanted in known:
         return known[wanted]
     near = difflib.get_close_matches(wanted, known, cutoff=0.7)
@@ -179,11 +132,9 @@ def find_page(name: str) -> Page:
 
 
 def find_section(place: str) -> tuple[Page, str]:
-    """Return the page and the anchor of `PAGE#SECTION` or `PAGE`, either of which may have moved. Raises NoSuchPage."""
+    """Return the page and the anchor of `PAGE#SECTION` or `PAGE`. Raises NoSuchPage."""
     name, _, anchor = place.partition("#")
-    if (moved := FORMER_NAMES.get(f"{_page_name(name)}#{anchor}")) is not None:
-        name, _, anchor = moved.partition("#")
-    return find_page(name), anchor or FORMER_NAMES.get(_page_name(name), "").partition("#")[2]
+    return find_page(name), anchor
 
 
 def _page_name(name: str) -> str:

@@ -6,44 +6,17 @@
 - `fork`: `Fork` is the alternative for code that cannot be imported.
 """
 
-from typing import TYPE_CHECKING
+from raftlog.util.lazy_import import exported_names as _exported_names
 
-from raftlog.util.lazy_import import lazy_getattr
+# Lazy, because clients need only `machine_import`.
+lazy from raftlog.util.worker.machine_import import Importable as Importable
+lazy from raftlog.util.worker.machine_import import NotImportable as NotImportable
+lazy from raftlog.util.worker.machine_import import describe_machine as describe_machine
+lazy from raftlog.util.worker.machine_import import importing_machine as importing_machine
+lazy from raftlog.util.worker.machine_import import load_machine_factory as load_machine_factory
+lazy from raftlog.util.worker.machine_import import refuse_if_importing as refuse_if_importing
+lazy from raftlog.util.worker.process import ParentProcess as ParentProcess
+lazy from raftlog.util.worker.process import Worker as Worker
+lazy from raftlog.util.worker.process import WorkerEnded as WorkerEnded
 
-if TYPE_CHECKING:
-    from raftlog.util.worker.machine_import import (
-        Importable,
-        NotImportable,
-        describe_machine,
-        importing_machine,
-        load_machine_factory,
-        refuse_if_importing,
-    )
-    from raftlog.util.worker.process import ParentProcess, Worker, WorkerEnded
-else:  # clients need only `machine_import`
-    __getattr__ = lazy_getattr(
-        __name__,
-        {
-            "Importable": "raftlog.util.worker.machine_import",
-            "NotImportable": "raftlog.util.worker.machine_import",
-            "ParentProcess": "raftlog.util.worker.process",
-            "Worker": "raftlog.util.worker.process",
-            "WorkerEnded": "raftlog.util.worker.process",
-            "describe_machine": "raftlog.util.worker.machine_import",
-            "importing_machine": "raftlog.util.worker.machine_import",
-            "load_machine_factory": "raftlog.util.worker.machine_import",
-            "refuse_if_importing": "raftlog.util.worker.machine_import",
-        },
-    )
-
-__all__ = [
-    "Importable",
-    "NotImportable",
-    "ParentProcess",
-    "Worker",
-    "WorkerEnded",
-    "describe_machine",
-    "importing_machine",
-    "load_machine_factory",
-    "refuse_if_importing",
-]
+__all__ = list(_exported_names(globals()))

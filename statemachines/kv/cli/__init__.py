@@ -4,7 +4,6 @@ Each plugin command receives an `Invocation` as click's `obj`. Its `connect` met
 that the user named, and its `answer` method prints a result as text or JSON. `raftlog` adds the flags for both,
 prints errors as one sentence, and maps them to exit codes.
 
-- `hyphen`: whether the value `-` stands for standard input.
 - `past_commands`, `limit_commands`: the commands for past versions, and for the quota and the history's limits.
 - `output`: shared text and progress bars.
 - `txn_syntax`: the conditions and operations of `kv txn`.
@@ -54,7 +53,6 @@ from statemachines.kv import (
     Written,
 )
 from statemachines.kv.cli.export_file import value_as_json
-from statemachines.kv.cli.hyphen import means_input
 from statemachines.kv.cli.limit_commands import quota, retention
 from statemachines.kv.cli.output import as_line
 from statemachines.kv.cli.past_commands import (
@@ -116,10 +114,9 @@ def put(
     ttl: float | None,
     lease: int | None = None,
 ) -> None:
-    """Write VALUE under KEY. If VALUE is `-`, read it from piped input.
+    """Write VALUE under KEY.
 
-    `-` is a plain hyphen without a redirection, and in a `while read` loop over a file. It is rejected if the input may
-    belong to the calling script. Put `--` before KEY to store any VALUE as it is, or use `--file -` to store the input.
+    `--file -` stores standard input. Put `--` before KEY to store any VALUE as it is, also `-`.
     """
     if (value is None) == (file is None):
         raise click.UsageError(
@@ -192,7 +189,7 @@ def delete(raftlog: Invocation, key: str | None, prefix: bool = False, yes: bool
 @click.option("--if-value", help="Only if the key has this value.")
 @click.option("--if-version", type=click.IntRange(0), help="Only if the key is at this version.")
 @click.option("--if-absent", is_flag=True, help="Only if there is no such key.")
-@click.option("--set", "value", help="Write this value; - stands for what is piped to the command.")
+@click.option("--set", "value", help="Write this value.")
 @click.option("--file", "file", type=click.File("rb"), help="Write the value in a file; - is standard input.")
 @click.option("--delete", "remove", is_flag=True, help="Remove the key.")
 @_ttl_option
@@ -555,8 +552,12 @@ def _time_left(ttl: int) -> str:
 
 
 def _read_value(raftlog: Invocation, argument: str, file: BinaryIO | None = None) -> bytes:
-    if argument == "-" and not has_separator() and means_input():
-        file = sys.stdin.buffer
+    if argument == "-" and not has_separator():
+        # Callers mean both: `echo x | raftlog kv put KEY -`, and a loop whose data has a hyphen.
+        raise click.UsageError(
+            "the value is -: use --file - to store standard input, or put -- before KEY to store a hyphen. Nothing "
+            "was written"
+        )
     content = encoded(argument) if file is None else file.read(_MAX_VALUE_BYTES + 1)
     if len(content) > _MAX_VALUE_BYTES:
         raise raftlog.refuse("the value is over the limit of 1 MiB for a call; nothing was written")

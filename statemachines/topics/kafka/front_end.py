@@ -38,8 +38,7 @@ class FrontEnd:
 
     logs_clients_in = True
 
-    def __init__(self, node: OwnNode, *, wall_ns: Callable[[], int] | None = None) -> None:
-        """`wall_ns` is accepted for compatibility, and has no effect: all ages come from log time."""
+    def __init__(self, node: OwnNode) -> None:
         # As in Kafka, a broker responds from its own state. A request that needs the latest state catches up first.
         self._node = node = node.with_local_reads()
         self._routing = Routing(node)

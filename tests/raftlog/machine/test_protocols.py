@@ -1,14 +1,15 @@
-"""The optional protocols of machines, also in classes that name their members as earlier releases did."""
+"""The optional protocols of machines."""
 
 from pathlib import Path
 
 import pytest
 
-from raftlog import KeepsFiles, SharesFiles, StateMachine
+from raftlog import KeepsFiles, MachineRefused, SharesFiles, StateMachine
 from raftlog.extend import ComparedInParts, ExplainsCommands, FollowsVersion, KeepsTimes
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.state_parts import digest_of_state, state_parts
 from raftlog.machine.result import Kind, Result
+from raftlog.machine.state_machine import RETIRED_METHODS
 from tests.support.logs import Log, sessionless
 
 PROTOCOLS = (KeepsFiles, SharesFiles, ComparedInParts, ExplainsCommands, KeepsTimes, FollowsVersion)
@@ -70,36 +71,15 @@ class Present(Plain):
         return min(version, self.version)
 
 
-class Former(Plain):
-    """The same class as it was written for earlier releases."""
-
-    _captured_beside = True
-    _shares_files = True
-    _dropped = 7
-    _use_folder, _discard = Present.use_scratch_folder, Present.remove_scratch_files
-    _write_shared, _restore_shared = Present.write_shared, Present.restore_shared
-    _leave_out, _reach_version, _written_as = (
-        Present.shift_times, Present.reach_version, Present.snapshot_version,
-    )  # fmt: skip
-    calls = ()
-
-    def _common(self):
-        yield b"quick"
-
-    def _parts(self, view, *, named):
-        yield "part", [b"named" if named else b"whole"]
-
-
-@pytest.mark.parametrize("machine", [Present, Former])
-def test_a_node_uses_the_protocols_that_a_class_has(machine: type[StateMachine], tmp_path: Path) -> None:
-    applier = Applier(machine, folder=tmp_path)
+def test_a_node_uses_the_protocols_that_a_class_has(tmp_path: Path) -> None:
+    applier = Applier(Present, folder=tmp_path)
     assert applier.machine.folder == tmp_path
     assert applier.dropped_bytes == 7
     log = Log()
     applier.apply(log.entry(sessionless(b"one")))
     applier.apply(log.entry(sessionless(b"two"), term=2, step=40))
     assert applier.machine.calls == ("version 3", 40)
-    restored = Applier(machine, folder=tmp_path)
+    restored = Applier(Present, folder=tmp_path)
     restored.restore(applier.write_shared(applier.capture()))
     assert restored.machine.state == b"two"
     parts = {
@@ -113,26 +93,8 @@ def test_an_ordinary_machine_has_no_protocol() -> None:
     assert not any(isinstance(Plain(), protocol) for protocol in PROTOCOLS)
 
 
-def test_a_class_may_define_some_members_by_their_former_names_and_call_those_that_it_inherits() -> None:
-    class Later(Present):
-        def _use_folder(self, folder):
-            super()._use_folder(folder / "later")
-
-        def _leave_out(self, gap):
-            super()._leave_out(gap * 2)
-
-        def _common(self):
-            yield from super()._common()
-            yield b"more"
-
-    class First(Plain):
-        def _reach_version(self, version):
-            super()._reach_version(version)
-
-    later = Later()
-    later.use_scratch_folder(Path("there"))
-    later.shift_times(4)
-    assert (later.folder, later.calls) == (Path("there/later"), (8,))
-    assert [list(pieces) for _, pieces in state_parts(later, b"", "quick")] == [[b"quick", b"more"]]
-    assert isinstance(First(), FollowsVersion)
-    assert First().snapshot_version(2) == 3
+@pytest.mark.parametrize("retired, successor", RETIRED_METHODS.items())
+def test_a_method_that_raftlog_no_longer_calls_is_rejected(retired: str, successor: str) -> None:
+    assert hasattr(Present, successor)
+    with pytest.raises(MachineRefused, match=rf"Old\.{retired} has the name .* define {successor} instead"):
+        type("Old", (Plain,), {retired: lambda self: None})

@@ -114,8 +114,6 @@ def test_each_name_of_ours_works_or_is_rejected_by_name(use):
         ("session_ended", "def session_ended(self, user): ..."),
         ("shift_times", "def shift_times(self, hours): ..."),
         ("attach_log_clock", "@command\ndef attach_log_clock(self, clock: int) -> None: ..."),
-        ("_discard", "def _discard(self, item): ..."),
-        ("_parts", "def _parts(self): ..."),
     ],
 )
 def test_a_member_that_replaces_one_of_ours_is_rejected(name, members, bases):

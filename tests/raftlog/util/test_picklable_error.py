@@ -76,3 +76,12 @@ class Polite(CallFailed):
 def test_errors_of_users_and_clients_keep_their_fields(error: Exception) -> None:
     error.add_note("in a worker")
     same(error)
+
+
+def test_call_errors_unpickle_from_the_module_that_the_previous_release_names() -> None:
+    error = CallFailed("Counter.add")
+    sent = pickle.dumps(error, protocol=0)
+    assert b"raftlog.machine.call_errors\n" in sent  # the previous release has this module too
+    older = sent.replace(b"raftlog.machine.call_errors\n", b"raftlog.machine.calls\n")
+    received = pickle.loads(older)  # noqa: S301 - our own
+    assert (type(received), str(received)) == (CallFailed, str(error))

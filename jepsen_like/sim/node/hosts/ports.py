@@ -19,7 +19,7 @@ from raftlog.server.access import Caller
 from raftlog.server.address import Address
 from raftlog.testing.server import SimOptions, SimPorts
 from raftlog.testing.transport import SimTransport
-from raftlog.transport.limits import Limits
+from raftlog.transport.limits import TransportLimits
 from raftlog.transport.peer.handshake import PROTOCOL_VERSION, Admission, ProtocolRange, WireIdentity
 from raftlog.util.failpoints import FailpointCrash, Failpoints
 
@@ -61,7 +61,7 @@ class HostPorts(SimPorts):
 
     def bulk(self, admission: Admission, address: str) -> ObservedBulk:
         context = self._hardware.context
-        limits = Limits(stall_timeout=PIECE_TIMEOUT, bulk_rate=context.plan.snapshot.rate)
+        limits = TransportLimits(stall_timeout=PIECE_TIMEOUT, bulk_rate=context.plan.snapshot.rate)
         return ObservedBulk(self.network, admission, address, limits=limits, count=context.trace.count)
 
     def offload(self) -> SlowOffload:

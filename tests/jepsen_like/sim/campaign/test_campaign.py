@@ -76,7 +76,7 @@ def test_memory_of_the_parent_process_is_not_counted() -> None:
         [
             sys.executable,
             "-c",
-            "from jepsen_like.sim.campaign.worker import most_memory; print(most_memory())",
+            "from jepsen_like.sim.campaign.worker import peak_memory; print(peak_memory())",
         ],
         capture_output=True,
         check=True,

@@ -50,7 +50,7 @@ def test_every_command_and_its_exit_code(node: str, tmp_path: Path) -> None:
 
 @pytest.mark.medium
 def test_texts_may_begin_with_a_hyphen(node: str) -> None:
-    for key, value in (("temperature", "-5"), ("-h2o", "-hello"), ("flags", "--verbose"), ("dash", "-")):
+    for key, value in (("temperature", "-5"), ("-h2o", "-hello"), ("flags", "--verbose")):
         assert kv(node, "put", key, value).code == 0
         assert kv(node, "get", key).out == value
     assert kv(node, "cas", "-h2o", "--if-value", "-hello", "--set", "--json").code == 0
@@ -60,19 +60,22 @@ def test_texts_may_begin_with_a_hyphen(node: str) -> None:
     assert kv(node, "range", "-h2").out == "-h2o\t--json\n"
 
 
-def test_a_hyphen_stands_for_piped_input(node: str, tmp_path: Path, monkeypatch) -> None:
+def test_a_hyphen_is_standard_input_only_as_a_file(node: str, tmp_path: Path, monkeypatch) -> None:
     (tmp_path / "input").write_bytes(b"piped\n")
     for arguments, expected in (
-        (["put", "--node", node, "piped", "-"], "piped\n"),
+        (["put", "--node", node, "piped", "--file", "-"], "piped\n"),
         (["put", "--node", node, "--", "piped", "-"], "-"),
-        (["cas", "--node", node, "piped", "--if-value", "-", "--set", "-"], "piped\n"),
-        (["put", "--node", node, "piped", "x"], "x"),
+        (["cas", "--node", node, "piped", "--if-value", "-", "--set", "x"], "x"),
         (["cas", "--node", node, "piped", "--if-value", "x", "--file", "-"], "piped\n"),
     ):
         with (tmp_path / "input").open() as file:
             monkeypatch.setattr("sys.stdin", file)
             assert raftlog("kv", *arguments).code == 0
         assert kv(node, "get", "piped").out == expected
+    for arguments in (["put", "piped", "-"], ["cas", "piped", "--if-value", "piped\n", "--set", "-"]):
+        done = kv(node, *arguments)
+        assert (done.code, "use --file -" in done.error) == (2, True)
+    assert kv(node, "get", "piped").out == "piped\n"
 
 
 def pipe(monkeypatch, content: bytes) -> None:
