@@ -11,14 +11,7 @@ from raftlog.extend import to_seconds
 
 R = TypeVar("R")
 
-IN_MILLISECONDS: Final = msgspec.Meta(
-    extra={"unit": "ms"},
-    extra_json_schema={
-        "type": "string",
-        "description": 'a duration with a unit, such as "10min"',
-        "x-duration": True,
-    },
-)
+IN_MILLISECONDS: Final = msgspec.Meta(extra={"unit": "ms"})
 """Marks an integer as a duration. The method gets milliseconds, and its callers write a `timedelta` or "10min"."""
 LogTime: TypeAlias = Annotated[int, msgspec.Meta(extra={"counts": "epoch microseconds"})]
 """Microseconds since 1970, which the console shows as a time."""

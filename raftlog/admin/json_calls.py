@@ -127,7 +127,7 @@ def method_in_request(encoded: bytes) -> str:
         request = pb.CallRequest.FromString(encoded)
     except DecodeError:
         return ""
-    return request.method or request.json.method or method_name_in(request.body)
+    return request.json.method or method_name_in(request.body)
 
 
 def outcome_in_reply(encoded: bytes) -> str:

@@ -6,18 +6,29 @@
 
 import code
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, NoReturn, Self
 
 import click
+import msgspec
+from msgspec.inspect import ByteArrayType, BytesType
 
 from raftlog.archive import Past
 from raftlog.cli.exit_codes import CommandFailed
 from raftlog.cli.history_format import encode_json
 from raftlog.cli.invocation import Invocation, json_option
 from raftlog.cli.plugins import plugin_command
-from raftlog.machine.calls import is_query, method_named
-from raftlog.machine.older_json import decode_arguments, result_json
+from raftlog.machine.call_errors import ArgumentsRefused
+from raftlog.machine.calls import decode_result, is_query, method_named
+from raftlog.machine.errors import MachineError
+from raftlog.machine.json_calls import arguments_form
+from raftlog.machine.json_form import BadJson, parse_json
+from raftlog.machine.method import Method
+from raftlog.machine.plain_values import fields_of, plain_value
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.nodes import has_node
+from raftlog.machine.values.type_tree import is_native, type_tree
+from raftlog.machine.values.validation import has_rules
 from raftlog.util import hash_seed
 from raftlog.util.text import describe_error, printable
 
@@ -82,8 +93,41 @@ def call(query: str, arguments: str) -> None:
     method = method_named(machine, query.rpartition(".")[2])
     if not is_query(method):
         raise CommandFailed(f"{method.call.where} is a command, but archived state is read-only")
-    values = decode_arguments(method, arguments.encode(errors="surrogateescape"))
-    click.echo(printable(result_json(method, past.read(method.call.encode_decoded(*values)))))
+    try:
+        values = _read_arguments(method, arguments.encode(errors="surrogateescape"))
+    except BadJson as error:
+        raise ArgumentsRefused(f"{method.call.where}: {error}") from None
+    try:
+        result = plain_value(method, decode_result(method, past.read(method.call.encode_decoded(*values))))
+    except MachineError as error:
+        result = {"error": type(error).__name__} | fields_of(error)
+    click.echo(printable(encode_json(result).decode()))
+
+
+def _read_arguments(method: Method[..., ..., Any], content: bytes) -> tuple[Any, ...]:
+    """Parse a JSON array or object of arguments in the form of `/v1`. Raises `BadJson` if they do not match."""
+    call, data = method.call, parse_json(content) if content.strip() else {}
+    if isinstance(data, list) and len(data) <= len(call.names):
+        data = dict(zip(call.names, data, strict=False))
+    if not isinstance(data, dict):
+        raise BadJson(f"the arguments are a JSON array, such as [{', '.join(call.names)}], or an object")
+    values: tuple[Any, ...] = arguments_form(method).read(data)
+    # The archive's commands print bytes as base64, so a string that is valid base64 has two meanings.
+    for field, value in zip(msgspec.structs.fields(call.shapes[0]), values, strict=True):
+        if field.name in data and _differs_as_base64(field.type, data[field.name], value):
+            raise BadJson('a string for bytes may be text or base64: write {"base64": "..."}', field.name)
+    return values
+
+
+def _differs_as_base64(annotation: Any, data: object, value: object) -> bool:
+    tree = type_tree(annotation)
+    if is_native(annotation) and has_node(tree, (BytesType, ByteArrayType)) and not has_rules(tree):
+        with suppress(msgspec.ValidationError):
+            other = msgspec.json.decode(
+                msgspec.json.Encoder(decimal_format="number").encode(data), type=annotation
+            )
+            return msgspec.msgpack.encode(other) != msgspec.msgpack.encode(value)
+    return False
 
 
 @click.command(context_settings={"ignore_unknown_options": True})

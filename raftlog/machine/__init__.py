@@ -17,7 +17,7 @@ Encoding calls:
 - `call_errors`: the exceptions of calls that fail.
 - `rollback`: whether a command with a fault has changed nothing.
 - `masking`: calls and values for diagnostics, without their secrets.
-- `older_json`: calls as JSON arrays, with bytes in base64.
+- `plain_values`: results and declared errors, for display.
 - `json_form`, `json_calls`: values and calls as JSON with names, for callers in other languages.
 - `serialization`, `values`, `invalid_defaults`: which types are allowed, and their deterministic encoding.
 - `command_catalog`: the commands that a class knows, for rolling upgrades.

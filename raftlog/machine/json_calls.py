@@ -1,7 +1,6 @@
 """Calls in the JSON form of `json_form`: arguments by name or as words of a command line, results and declared errors.
 
-The routes `/v1/METHOD` and `raftlog call` use this module. The older form, in which bytes are base64 and some objects
-are arrays, is in `older_json`.
+The routes `/v1/METHOD`, the console, `raftlog call` and `Log.Call` use this module.
 """
 
 import base64
@@ -13,15 +12,16 @@ from typing import Any
 from raftlog.machine.errors import MachineError, sent_values
 from raftlog.machine.json_form import (
     BadJson,
+    Form,
     RecordForm,
     default_text,
     error_form,
+    form_of,
     members_of,
     parse_json,
     read_word,
 )
 from raftlog.machine.method import Method
-from raftlog.machine.older_json import result_form as result_form
 
 _NAMED_WORD = re.compile(r"(?P<name>[^\W\d][^:=\s]*)(?P<is_json>:?)=(?P<value>.*)", re.DOTALL)
 
@@ -36,6 +36,12 @@ def arguments_form(method: Method[..., ..., Any]) -> RecordForm:
         members_of(method.call.parameters),
         lambda fields: method.call.rules.convert(shape(**fields)),
     )
+
+
+@cache
+def result_form(method: Method[..., ..., Any]) -> Form:
+    """Return the JSON form of a method's return value."""
+    return form_of(method.call.result_type)
 
 
 def read_arguments(method: Method[..., ..., Any], content: bytes) -> tuple[Any, ...]:

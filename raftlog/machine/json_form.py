@@ -174,24 +174,6 @@ def form_of(annotation: Any) -> Form:
     return _form(type_tree(annotation))
 
 
-def inlined_schema(form: Form, *, is_input: bool) -> Schema:
-    """Return the JSON Schema of a form without any reference."""
-    components = Components()
-
-    def inlined(part: Any) -> Any:
-        match part:
-            case {"$ref": str(reference), **rest}:
-                return inlined(components.schemas[reference.rpartition("/")[2]] | rest)
-            case {"discriminator": {"mapping": _}, **rest}:
-                return inlined(rest)
-            case dict():
-                return {key: inlined(item) for key, item in part.items()}
-            case _:
-                return list(map(inlined, part)) if isinstance(part, list) else part
-
-    return dict(inlined(form.ruled_schema(components, is_input=is_input)))
-
-
 class_form: Callable[[type], Form] = cache(form_of)
 """Returns the JSON form of a class, such as an event's, from a cache."""
 

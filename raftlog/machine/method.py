@@ -548,11 +548,6 @@ class Call:
         """The method's row in `ClientFrame.signatures`."""
         return declaration_of(self.ids[0], self.signature_hash)
 
-    @cached_property
-    def decode_json(self) -> Callable[[bytes], Any]:
-        """Decodes a native call from a JSON array."""
-        return msgspec.json.Decoder(union_of(self.shapes)).decode
-
     def explain_mismatch(self, parts: Sequence[object] | None, error: Exception) -> str:
         """Explain a decoding error in terms of the method's parameters. `parts` is the call as an array, or None."""
         signature = f"{self.where}({', '.join(self.names)})"
@@ -568,7 +563,7 @@ class Call:
         return text
 
     def reject_unknown_fields(self, arguments: Mapping[str, object]) -> None:
-        """Raise ValueError if decoding would drop any part of these JSON arguments."""
+        """Raise ValueError if encoding and decoding would drop any part of these arguments."""
         if self._objects and (why := self._objects.find_data_loss(SimpleNamespace(**arguments))) is not None:
             raise ValueError(f"{self.where}: {why}")
 
@@ -744,7 +739,7 @@ def _inherit_units(owner: type, name: str, hints: dict[str, Any]) -> None:
             for field in overridden.call.parameters:
                 if mark := next(filter(is_duration, (field.type, *children(field.type))), None):
                     assert isinstance(mark, Metadata)
-                    meta = msgspec.Meta(extra=mark.extra, extra_json_schema=mark.extra_json_schema)
+                    meta = msgspec.Meta(extra=mark.extra)
                     if hints.get(field.name) is int:
                         hints[field.name] = Annotated[int, meta]
                     elif hints.get(field.name) == int | None:

@@ -366,8 +366,6 @@ class CallRequest(_message.Message):
     SEQUENCE_FIELD_NUMBER: _builtins.int
     ANSWERED_BELOW_FIELD_NUMBER: _builtins.int
     QUERY_FIELD_NUMBER: _builtins.int
-    METHOD_FIELD_NUMBER: _builtins.int
-    ARGUMENTS_JSON_FIELD_NUMBER: _builtins.int
     BODY_FIELD_NUMBER: _builtins.int
     LEVEL_FIELD_NUMBER: _builtins.int
     MACHINE_FIELD_NUMBER: _builtins.int
@@ -378,24 +376,19 @@ class CallRequest(_message.Message):
     sequence: _builtins.int
     answered_below: _builtins.int
     query: _builtins.bool
-    method: _builtins.str
-    """Either set `method` and `arguments_json`, a JSON array that is decoded by the method's type annotations, or set
-    `body`.
-    """
-    arguments_json: _builtins.str
     body: _builtins.bytes
     """the encoded call"""
     level: _builtins.str
     """Queries: "linearizable" (default), "lease", "at-least:INDEX", "bounded:SECONDS" or "local"."""
     machine: _builtins.str
-    """The name of the state machine, as an alternative to `group`. If neither is set, a call by `method` goes to the
+    """The name of the state machine, as an alternative to `group`. If neither is set, a call in `json` goes to the
     first state machine if that has the method, and otherwise to the only state machine that has it.
     """
     list_methods: _builtins.bool
     """call nothing, but return the methods of `machine`, or of all that the caller may read"""
     @_builtins.property
     def json(self) -> Global___JsonCall:
-        """an alternative to `method` and `body`"""
+        """an alternative to `body`"""
 
     def __init__(
         self,
@@ -405,8 +398,6 @@ class CallRequest(_message.Message):
         sequence: _builtins.int = ...,
         answered_below: _builtins.int = ...,
         query: _builtins.bool = ...,
-        method: _builtins.str = ...,
-        arguments_json: _builtins.str = ...,
         body: _builtins.bytes = ...,
         level: _builtins.str = ...,
         machine: _builtins.str = ...,
@@ -415,7 +406,7 @@ class CallRequest(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["json", b"json"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "arguments_json", b"arguments_json", "body", b"body", "client_id", b"client_id", "group", b"group", "json", b"json", "level", b"level", "list_methods", b"list_methods", "machine", b"machine", "method", b"method", "query", b"query", "sequence", b"sequence"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answered_below", b"answered_below", "body", b"body", "client_id", b"client_id", "group", b"group", "json", b"json", "level", b"level", "list_methods", b"list_methods", "machine", b"machine", "query", b"query", "sequence", b"sequence"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -32,7 +32,7 @@ from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.grpc.port import GrpcPort
 from raftlog.server.http.access_guard import HttpGuard
-from raftlog.server.http.calls import call_routes, v1_call_routes
+from raftlog.server.http.calls import call_routes
 from raftlog.server.http.events import event_routes
 from raftlog.server.http.front_end import FrontEndRoutes
 from raftlog.server.http.metrics import ServerMetrics, metrics_route
@@ -108,10 +108,10 @@ class HttpApp:
             classes = (options.machine, *options.further_machines.values())
             watches = WatchStreams(self._machines)
             v1 = (
-                *event_routes(self._streams, v1=True),
+                *event_routes(self._streams),
                 *watches.routes(),
-                *v1_call_routes(self._machines),
-                *openapi_routes(options.machine, self._machines, v1=True),
+                *call_routes(self._machines),
+                *openapi_routes(options.machine, self._machines),
             )
             front_ends = FrontEndRoutes(
                 classes, self._machines, cluster.nodes, context.log, streams=self._streams, built_in=v1
@@ -144,9 +144,6 @@ class HttpApp:
         yield status_route(self._server.status)
         yield may_stop_route(self._poller, self._context.directory.node)
         yield metrics_route(self._measure)
-        yield from event_routes(self._streams)
-        yield from call_routes(self._machines)
-        yield from openapi_routes(self._context.options.machine, self._machines)
 
     def _newest_entries(self, group: GroupId, role: AccessRole) -> list[dict[str, object]]:
         if (node := self._server.node) is None or not node.serves(group):

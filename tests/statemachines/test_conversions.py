@@ -9,10 +9,8 @@ import msgspec
 import pytest
 
 from raftlog import Context, Machine, command, encode_call
-from raftlog.machine.call_errors import ArgumentsRefused
 from raftlog.machine.json_calls import read_arguments
 from raftlog.machine.json_form import BadJson, form_of, read_word
-from raftlog.machine.older_json import decode_arguments
 from raftlog.machine.result import Kind
 from statemachines.kv import Changed, Entry, Got, HistoryLimits, IfValue, Item, KeyValue, Put, Ttl, Versioned
 from statemachines.lock import Locks
@@ -109,14 +107,6 @@ def test_a_client_a_plain_instance_and_a_timer_reject_a_bare_number(number):
                 call(*arguments)
 
 
-def test_the_older_json_takes_a_unit_and_rejects_a_bare_number():
-    for (method, *with_unit), (_, *bare) in zip(calls_with("1min"), calls_with(60), strict=True):
-        decoded = decode_arguments(method, msgspec.json.encode(with_unit))
-        assert method.call.encode_decoded(*decoded) == encode_call(method, *with_unit)
-        with pytest.raises(ArgumentsRefused, match='60 has no unit: write "60s"'):
-            decode_arguments(method, msgspec.json.encode(bare))
-
-
 @dataclass
 class Retry:
     pauses: list[timedelta]
@@ -127,12 +117,11 @@ class Reminders(Machine):
     def remind(self, after: timedelta, retry: Retry | None = None) -> None: ...
 
 
-@pytest.mark.parametrize("read", [decode_arguments, read_arguments])
-def test_a_timedelta_parameter_takes_text_in_both_json_forms(read):
+def test_a_timedelta_parameter_takes_text_in_json():
     content = b'{"after": "10min", "retry": {"pauses": ["1min", "PT2M"]}}'
-    assert read(Reminders.remind, content) == (10 * MINUTE, Retry([MINUTE, 2 * MINUTE]))
-    with pytest.raises((ArgumentsRefused, BadJson), match="after"):
-        read(Reminders.remind, b'{"after": 600}')
+    assert read_arguments(Reminders.remind, content) == (10 * MINUTE, Retry([MINUTE, 2 * MINUTE]))
+    with pytest.raises(BadJson, match="after"):
+        read_arguments(Reminders.remind, b'{"after": 600}')
 
 
 def test_limits_that_json_returns_can_be_sent_again():

@@ -98,7 +98,7 @@ class HttpConversation:
 
     def _request_of(self, method: str, target: str) -> Request:
         path = target.partition("?")[0]
-        name = path.rpartition("/")[2] if "/v1/" in path or "/call/" in path else ""
+        name = path.rpartition("/")[2] if "/v1/" in path else ""
         if path in _PROBES:  # only a fault that names the path selects them
             return Request((f"{method} {target}",), is_write=False)
         is_query = method == "POST" and (name in self._traffic.queries or path.endswith("/db/query"))

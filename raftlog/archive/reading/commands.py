@@ -18,7 +18,7 @@ from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Position
 from raftlog.machine.masking import masked_call
 from raftlog.machine.method import Method
-from raftlog.machine.older_json import fields_of, plain_value
+from raftlog.machine.plain_values import fields_of, plain_value
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.seal import SEAL
 from raftlog.machine.serialization import split_call

@@ -16,7 +16,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 from msgspec import inspect as shapes
 
-from raftlog.machine.values.nodes import OBJECT_TYPES, children, classes_of, has_node, unwrapped, walk_type
+from raftlog.machine.values.nodes import OBJECT_TYPES, classes_of, has_node, walk_type
 from raftlog.machine.values.object_fields import set_field
 from raftlog.machine.values.validation import InvalidValue
 from raftlog.util.units import parse_duration, unit_needed
@@ -232,71 +232,9 @@ def _map_fields(fields: Sequence[tuple[str, _Mapper]], value: Any, convert: _Con
     return changed
 
 
-def with_decodable_durations(node: shapes.Type, content: bytes, default: object = None) -> bytes:
-    """Rewrite each duration in the JSON of a value as msgspec decodes it. Malformed parts are left to the decoder.
-
-    That is an integer, or ISO 8601 for a parameter or field that is annotated as a `timedelta`.
-
-    Raises:
-        InvalidValue: a duration lacks its unit.
-    """
-    if not takes_duration_texts(node) or content == b"null":
-        return content
-    if isinstance(node, shapes.TimeDeltaType):
-        with suppress(ValueError, OverflowError):
-            if not (text := msgspec.json.decode(content, type=str)).startswith("P"):
-                return msgspec.json.encode(_parse_timedelta(text))
-        return content
-    if is_duration(node):
-        data = msgspec.json.decode(content)
-        return content if data == default else b"%d" % read_milliseconds(data)
-    if isinstance(node, shapes.Metadata | shapes.UnionType):
-        part = next((each for each in children(node) if _fits(each, content)), None)
-        return content if part is None else with_decodable_durations(part, content, default)
-    if not content.startswith((b"[", b"{")):
-        return content
-    items: Any = _split_json(content)
-    keys = list(items) if isinstance(items, dict) else range(len(items))
-    places: list[tuple[Any, str | int, shapes.Type, object]]
-    if isinstance(node, OBJECT_TYPES):
-        first = int(getattr(node, "tag", None) is not None)
-        places = [
-            (each.encode_name if isinstance(items, dict) else position, each.name, each.type, each.default)
-            for position, each in enumerate(node.fields, first)
-        ]
-    elif isinstance(node, shapes.TupleType):
-        places = [(position, position, item, None) for position, item in enumerate(node.item_types)]
-    else:
-        *_, item = children(node)
-        places = [(key, key, item, None) for key in keys]
-    for key, step, inner, inner_default in places:
-        if key in keys:
-            try:
-                items[key] = msgspec.Raw(with_decodable_durations(inner, bytes(items[key]), inner_default))
-            except InvalidValue as error:
-                raise error.within(step) from None
-    return msgspec.json.encode(items)
-
-
-def _fits(node: shapes.Type, content: bytes) -> bool:
-    """Return whether a member of a union has durations, and is the member of a JSON value if it has a tag."""
-    if not takes_duration_texts(node):
-        return False
-    if not isinstance(node := unwrapped(node), shapes.StructType) or node.tag is None:
-        return True
-    match msgspec.json.decode(content):
-        case [tag, *_]:
-            return bool(tag == node.tag)
-        case data:
-            return isinstance(data, dict) and data.get(node.tag_field) == node.tag
-
-
 def _parse_timedelta(text: str) -> timedelta:
     return timedelta(seconds=parse_duration(text, unit=None))
 
 
 def _parse_milliseconds(text: str) -> int:
     return -(-round(parse_duration(text, unit=None) * 1_000_000) // 1000)
-
-
-_split_json = msgspec.json.Decoder(list[msgspec.Raw] | dict[str, msgspec.Raw]).decode

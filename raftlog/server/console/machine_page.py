@@ -1,6 +1,6 @@
 """The console's page for a state machine: runs its view, and executes the calls of its forms and buttons.
 
-`MachinePages` has the routes. `forms_of` derives a form for each method from the OpenAPI document, and `show_value`
+`MachinePages` has the routes. `forms_of` derives a form for each method from its parameters, and `show_value`
 renders any result.
 """
 
@@ -8,7 +8,7 @@ import inspect
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from datetime import UTC, tzinfo
+from datetime import UTC, timedelta, tzinfo
 from functools import cache, partial
 from itertools import islice
 from pkgutil import resolve_name
@@ -24,20 +24,20 @@ from raftlog.core.topology import machine_name_in
 from raftlog.machine.call_errors import CallError, CallFailed, MachineFault
 from raftlog.machine.calls import method_named
 from raftlog.machine.errors import MachineError
+from raftlog.machine.json_calls import arguments_form
+from raftlog.machine.json_form import BadJson, Components, Member, default_text, parse_json
 from raftlog.machine.method import Method
-from raftlog.machine.older_json import decode_arguments
 from raftlog.machine.result import Refusal
 from raftlog.machine.state_kinds import traits_of
-from raftlog.machine.typed_machine import Machine
+from raftlog.machine.typed_machine import Machine, public_methods
+from raftlog.machine.values.durations import has_durations
 from raftlog.machine.values.object_fields import field_names
 from raftlog.machine.values.ordered_sets import in_order
 from raftlog.server.access import AccessRole, Scope
 from raftlog.server.console.page import (
     MAX_ROWS,
-    OBJECTS,
-    RECHECK,
     ConsolePage,
-    Recheck,
+    Given,
     as_cell,
     explain,
     sentence,
@@ -46,7 +46,6 @@ from raftlog.server.console.past_queries import PastReader, PastUnavailable
 from raftlog.server.console.result_times import with_times
 from raftlog.server.console.status_poller import StatusPoller
 from raftlog.server.http.call_runner import CallOptions, dispatch, reject_preconditions
-from raftlog.server.http.openapi import openapi
 from raftlog.server.http.routing import (
     CALLER_ROLE,
     PERMIT,
@@ -101,20 +100,20 @@ class Form(msgspec.Struct, frozen=True):
     fields: Sequence[Field]
     is_destructive: bool = False
 
-    def arguments(self, given: str, typed: Mapping[str, str | None]) -> bytes:
-        """Merge the JSON object `given` with the typed fields, and return a JSON object.
+    def values(self, typed: Mapping[str, str | None]) -> dict[str, Any]:
+        """Return the JSON values of the typed fields by name.
 
         None stands for null. An empty field stands for the parameter's default if there is one. Otherwise empty
         text and bytes stay empty, because null often means "delete"; any other empty field is null.
 
         Raises:
-            ValueError: `given`, or a field that takes JSON or a number, is not valid JSON.
+            ValueError: a field that takes JSON or a number is not valid JSON.
         """
-        values = msgspec.json.decode(given, type=dict[str, msgspec.Raw])
-        for field in self.fields:
-            if field.name in typed and (typed[field.name] != "" or not field.has_default):
-                values[field.name] = msgspec.Raw(_as_json(field, typed[field.name]))
-        return msgspec.json.encode(values)
+        return {
+            field.name: _json_value(field, typed[field.name])
+            for field in self.fields
+            if field.name in typed and (typed[field.name] != "" or not field.has_default)
+        }
 
 
 class PageRequest(msgspec.Struct, frozen=True):
@@ -129,7 +128,7 @@ class PageRequest(msgspec.Struct, frozen=True):
     method: str = ""
     given: str = "{}"
     typed: dict[str, str | None] = {}
-    """The text typed into each form field. `Form.arguments` merges it with `given`."""
+    """The text typed into each form field."""
 
 
 class MachinePages:
@@ -226,9 +225,12 @@ class MachinePages:
             nonlocal is_reported
             method = method_named(kind, form.name)
             try:
-                given, recheck = _split_recheck(page_request.given)
-            except (ValueError, RecursionError) as error:
-                page.error(f"Nothing was done: {_reword_validation_error(error)}.")
+                given, recheck = (
+                    page_request.given,
+                    msgspec.json.decode(page_request.given, type=Given).recheck,
+                )
+            except ValueError, RecursionError:
+                page.error("Nothing was done: this node cannot read the button's arguments. Reload the page.")
                 return
             # The button relied on the state that the page showed. Rerun the view, and call what it offers now.
             report = None
@@ -248,7 +250,7 @@ class MachinePages:
                 with user_code(FailureKind.INVALID, method.call.where, passes=(ValueError, RecursionError)):
                     arguments = _arguments(method, forms_of(kind)[method.name], given, page_request.typed)
             except (ValueError, RecursionError) as error:
-                page.error(f"Nothing was done: {_reword_validation_error(error)}.")
+                page.error(f"Nothing was done: {error}.")
                 return
             if form.is_query:
                 value = await page.call(method, *arguments)
@@ -385,64 +387,79 @@ def forms_of(kind: type[Machine]) -> Mapping[str, Form]:
     Raises:
         TypeError, ValueError: a type in a signature cannot be described in JSON Schema.
     """
-    document = openapi(kind)
-    schemas, forms = document["components"]["schemas"], {}
-    for operation in (path_item["post"] for path_item in document["paths"].values()):
-        arguments = _resolved(operation["requestBody"]["content"]["application/json"]["schema"], schemas)
+    components, forms = Components(), {}
+    for method in public_methods(kind).values():
+        call, members = method.call, arguments_form(method).members
         fields = [
-            _field(name, schema, schemas, has_default=name not in arguments["required"])
-            for name, schema in arguments["properties"].items()
+            _field(members[each.name], components, has_durations=has_durations(each.type))
+            for each in call.parameters
         ]
-        name = operation["operationId"]
-        forms[name] = Form(name, operation["description"], "query" in operation["tags"], fields)
+        errors = ", ".join(f"{error.__name__}({', '.join(error._fields)})" for error in call.errors)
+        description = "\n\n".join(
+            filter(None, (inspect.getdoc(method), errors and f"Declared errors: {errors}"))
+        )
+        forms[method.name] = Form(method.name, description, call.is_query, fields)
     return forms
 
 
-def _as_json(field: Field, text: str | None) -> bytes:
+def _json_value(field: Field, text: str | None) -> Any:
     if text is not None and field.kind in ("text", "bytes"):
-        return msgspec.json.encode(text if field.kind == "text" else text.encode())
+        return text
     if text is None or (not text and field.may_be_null):
-        return b"null"
+        return None
     if field.kind == "duration":
-        return msgspec.json.encode(text)
+        return text
     try:
-        return bytes(msgspec.json.decode(text, type=msgspec.Raw))
-    except ValueError, RecursionError:
+        return parse_json(text.encode())
+    except BadJson:
         example = f", such as {field.example}" if field.example else ""
         raise ValueError(f"{field.name} takes {field.hint.partition(';')[0]}{example}") from None
 
 
-def _field(name: str, schema: Schema, schemas: Schema, *, has_default: bool) -> Field:
-    # An optional parameter is a union with null. Any other union is typed as JSON.
-    variants = [_resolved(variant, schemas) for variant in schema.get("anyOf", [schema])]
+def _field(member: Member, components: Components, *, has_durations: bool) -> Field:
+    schema = member.form.ruled_schema(components, is_input=True)
+    variants = _variants(schema, components.schemas)
     non_null = [variant for variant in variants if variant.get("type") != "null"]
-    sole_variant = non_null[0] if len(non_null) == 1 else {}
-    choices = [False, True] if sole_variant.get("type") == "boolean" else sole_variant.get("enum", ())
-    kind, hint = _kind(sole_variant)
-    if has_default:
-        hint += f"; if empty: {_json(schema['default']) if 'default' in schema else 'the default'}"
-    elif len(non_null) < len(variants) and kind not in ("text", "bytes"):
+    may_be_null = len(non_null) < len(variants)
+    choices = []
+    if all("enum" in variant or variant.get("type") == "boolean" for variant in non_null):
+        choices = [choice for variant in non_null for choice in variant.get("enum", (False, True))]
+    # An optional parameter is a union with None. Any other union is typed as JSON.
+    classes = set(member.form.classes) - {type(None)}
+    kind: FieldKind = "json"
+    hint = "one of these" if choices else "JSON"
+    if len(classes) == 1 and not choices:
+        kind, hint = _kind(timedelta if has_durations and int in classes else classes.pop(), non_null[0])
+    if not member.required:
+        hint += f"; if empty: {default_text(member) or 'the default'}"
+    elif may_be_null and kind not in ("text", "bytes"):
         hint += "; if empty: null"
     return Field(
-        name=name,
+        name=member.name,
         kind=kind,
         hint=hint,
         choices=list(map(_json, choices)),
-        example=_json(_example(schema, schemas, 0)) if kind == "json" and not choices else "",
-        has_default=has_default,
-        may_be_null=len(non_null) < len(variants),
+        example=_json(_example(schema, components.schemas, 0)) if kind == "json" and not choices else "",
+        has_default=not member.required,
+        may_be_null=may_be_null,
     )
 
 
-def _kind(schema: Schema) -> tuple[FieldKind, str]:
-    """Return the field kind for a JSON schema, and a hint that tells the user what to type."""
+def _variants(schema: Schema, schemas: Schema) -> list[Schema]:
+    """Return the alternatives of a schema, each with the keywords that apply to them all."""
+    common = dict(_resolved(schema, schemas))
+    if (parts := common.pop("anyOf", None)) is None:
+        return [common]
+    return [{**common, **variant} for part in parts for variant in _variants(part, schemas)]
+
+
+def _kind(cls: type, schema: Schema) -> tuple[FieldKind, str]:
+    """Return the field kind for a class and its JSON schema, and a hint that tells the user what to type."""
+    if cls in (bytes, bytearray):
+        return "bytes", "bytes, as text"
+    if cls is timedelta:
+        return "duration", "a duration, such as 10min"
     match schema:
-        case {"type": "boolean"} | {"enum": _}:
-            return "json", "one of these"
-        case {"type": "string", "contentEncoding": _}:
-            return "bytes", "bytes, as text"
-        case {"x-duration": True} | {"format": "duration"}:
-            return "duration", "a duration, such as 10min"
         case {"type": "string"}:
             return "text", schema.get("format", "text")
         case {"type": "integer" | "number"}:
@@ -466,8 +483,8 @@ def _example(schema: Schema, schemas: Schema, depth: int) -> object:
             return first
         case {"anyOf": variants} | {"oneOf": variants}:
             return _example(min(variants, key=lambda variant: variant.get("type") == "null"), schemas, depth)
-        case {"x-duration": True}:
-            return "10min"
+        case {"type": "string", "description": text} if match := re.search(r'such as "(.*?)"', text):
+            return match[1]
         case {"prefixItems": items}:
             return [_example(item, schemas, depth + 1) for item in items[: schema.get("minItems")]]
         case {"type": "array"}:
@@ -482,7 +499,10 @@ def _example(schema: Schema, schemas: Schema, depth: int) -> object:
 
 
 def _resolved(schema: Schema, schemas: Schema) -> Schema:
-    return schemas[schema["$ref"].rpartition("/")[2]] if "$ref" in schema else schema
+    if "$ref" not in schema:
+        return schema
+    own = {keyword: value for keyword, value in schema.items() if keyword != "$ref"}
+    return {**schemas[schema["$ref"].rpartition("/")[2]], **own}
 
 
 def _json(value: object) -> str:
@@ -558,22 +578,21 @@ def _arguments(
     method: Method[..., ..., Any], form: Form, given: str, typed: Mapping[str, str | None]
 ) -> tuple[Any, ...]:
     """Decode a call's arguments from those that a button gives and those that the visitor has typed."""
-    values = msgspec.json.decode(form.arguments(given, typed), type=dict[str, msgspec.Raw])
-    objects = msgspec.json.decode(values.pop(OBJECTS, b"{}"), type=dict[str, bytes])
-    return decode_arguments(method, msgspec.json.encode(values), objects)
-
-
-def _split_recheck(given: str) -> tuple[str, Recheck | None]:
-    """Split `Action.given` into the JSON arguments and the `Recheck`. Raise ValueError if it is malformed."""
-    values = msgspec.json.decode(given, type=dict[str, msgspec.Raw])
-    recheck = msgspec.json.decode(values.pop(RECHECK), type=Recheck) if RECHECK in values else None
-    return msgspec.json.encode(values).decode(), recheck
-
-
-def _reword_validation_error(error: Exception) -> str:
-    """Reword msgspec's "Expected `int` >= 1 - at `$.ttl`" as "ttl takes int >= 1"."""
-    match = re.search(r"Expected (.*) - at `\$\.(.*)`", str(error))
-    return f"{match[2]} takes {match[1].replace('`', '').replace(', got', ', not')}" if match else str(error)
+    call, members = method.call, arguments_form(method).members
+    values = {
+        name: None if data is None and members[name].default is None else members[name].read(data)
+        for name, data in form.values(typed).items()
+    }
+    fixed = {
+        name: value
+        for name, value in msgspec.json.decode(given, type=Given).decode(method).items()
+        if name not in values
+    }
+    for name, member in members.items():
+        if member.required and name not in values and name not in fixed:
+            raise BadJson(f"missing; expected {member.form.expected}", name)
+    converted = call.rules.convert(call.shapes[0](**values, **dict.fromkeys(fixed, msgspec.UNSET)))
+    return tuple(map(fixed.get, call.names, converted))
 
 
 def _typed_class(machine: TargetMachine) -> type[Machine] | None:

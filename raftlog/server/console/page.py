@@ -10,7 +10,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
 from itertools import islice
-from typing import Any, Final, Literal, ParamSpec, TypeVar
+from typing import Any, Final, Literal, ParamSpec, Self, TypeVar
 
 import msgspec
 
@@ -19,9 +19,11 @@ from raftlog.core.topology import shard_name
 from raftlog.machine.calls import is_query
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method
-from raftlog.machine.older_json import encode_objects, fields_of
+from raftlog.machine.plain_values import fields_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
+from raftlog.machine.values.codec import ARGUMENTS, codec_of
+from raftlog.machine.values.durations import to_milliseconds
 from raftlog.machine.values.type_tree import UnsupportedType
 from raftlog.server.console.result_times import with_times
 from raftlog.util.annotations import hints_of
@@ -31,10 +33,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 MAX_ROWS: Final = 200
 """Max rows shown in a table."""
-OBJECTS = "$objects"
-"""The key in `Action.given` of the arguments from `encode_objects`."""
-RECHECK: Final = "$recheck"
-"""The key of a `Recheck` in `Action.given`. No parameter can have this name."""
+_NIL = msgspec.msgpack.encode(None)
 _CELL_CHARACTERS = 200
 _OPENED_CELL_CHARACTERS = 10_000
 _TEXT_CHARACTERS = 100_000
@@ -49,13 +48,60 @@ class Recheck(msgspec.Struct, frozen=True):
     parameters: Mapping[str, str]
 
 
+class Given(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, rename="${}".format):
+    """The fixed arguments of an action.
+
+    No parameter can have the name of a JSON key, so a node of another release never misreads an open page's button.
+    """
+
+    arguments: Mapping[str, bytes] = {}
+    """The encoded arguments by name. pydantic has converted them, and must not do so again."""
+    problem: str = ""
+    """Why the arguments cannot be encoded."""
+    recheck: Recheck | None = None
+    """Set in place of the other fields, if a rerun of the view supplies them."""
+
+    @classmethod
+    def of(cls, command: Method[..., ..., Any], arguments: Mapping[str, object]) -> Self:
+        """Encode some of a Python caller's arguments."""
+        call = command.call
+        types = {field.name: field.type for field in call.parameters}
+        if unknown := sorted(arguments.keys() - types.keys()):
+            return cls(problem=f"{call.where} has no parameter {unknown[0]}")
+        try:
+            if call.durations is not None:
+                _, arguments = call.durations.convert((), dict(arguments), to_milliseconds)
+            values = call.rules.convert_named(arguments)
+            call.reject_unknown_fields(values)
+            return cls(
+                {name: codec_of(types[name], ARGUMENTS).encode(value) for name, value in values.items()}
+            )
+        except (TypeError, ValueError, OverflowError) as error:
+            return cls(problem=printable(str(error)))
+
+    def decode(self, command: Method[..., ..., Any]) -> dict[str, Any]:
+        """Return the arguments by name. Raises ValueError if they do not match the command."""
+        if self.problem:
+            raise ValueError(self.problem)
+        fields, values = {field.name: field for field in command.call.parameters}, {}
+        for name, encoded in self.arguments.items():
+            if (field := fields.get(name)) is None:
+                raise ValueError(f"{command.call.where} has no parameter {name}")
+            try:
+                is_default = encoded == _NIL and field.default is None  # `x: int = None` takes None too
+                values[name] = None if is_default else codec_of(field.type, ARGUMENTS).decode(encoded)
+            except ValueError as error:
+                raise ValueError(f"{name}: {error}") from None
+        return values
+
+
 class Action(msgspec.Struct, frozen=True):
     """A command that a button calls."""
 
     question: str
     method: str
     given: str
-    """The fixed arguments as a JSON object. They are kept as text, because a browser would round large numbers."""
+    """A `Given` as JSON, which the browser sends back."""
     ask: Mapping[str, str]
     """The arguments that the user types, each with the initial text of its field."""
     is_destructive: bool = False
@@ -326,17 +372,12 @@ class ConsolePage:
             if recheck is None:
                 raise TypeError("an action with `report` needs `recheck`, which finds the action again")
             self.reports.setdefault(recheck, report)
-        with suppress(TypeError, ValueError):  # the click reports an invalid argument
-            if objects := encode_objects(command, given):
-                given = {name: value for name, value in given.items() if name not in objects} | {
-                    OBJECTS: objects
-                }
-        arguments = msgspec.json.encode(given).decode()
+        arguments = msgspec.json.encode(Given.of(command, given)).decode()
         sentences = {error.__name__: text for error, text in (errors or {}).items()}
         action = Action(printable(question), command.name, arguments, ask or {}, destructive, sentences)
         self.actions.append((recheck, action))
         if recheck is not None:  # the rerun of the view supplies the arguments, which may be large
-            reference = msgspec.json.encode({RECHECK: Recheck(recheck, self._parameters)}).decode()
+            reference = msgspec.json.encode(Given(recheck=Recheck(recheck, self._parameters))).decode()
             action = msgspec.structs.replace(action, given=reference)
         return Cell(label, action=action)
 

@@ -1,7 +1,6 @@
-"""The routes that call a state machine's method: `POST /v1/METHOD`, and the older `POST /call/METHOD`."""
+"""The routes that call a state machine's method: `POST /v1/METHOD` and `POST /v1/all-shards/METHOD`."""
 
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -15,17 +14,13 @@ from raftlog.machine.errors import MachineError
 from raftlog.machine.json_calls import read_arguments, result_form
 from raftlog.machine.json_form import BadJson
 from raftlog.machine.method import Method
-from raftlog.machine.older_json import decode_arguments, fields_of, plain_value
 from raftlog.machine.result import Result
 from raftlog.server.access import AccessRole
 from raftlog.server.http.call_runner import (
     ALL_SHARDS,
     CALL_PARAMETERS,
-    IDEMPOTENCY_KEY,
-    INDEX_HEADER,
     CallOptions,
     declared_error,
-    dispatch,
     dispatch_to_all_shards,
     encode_form,
     failure_of,
@@ -56,22 +51,28 @@ from raftlog.server.services.failures import (
 )
 from raftlog.server.services.json_arguments import read_json, reject_unless_in_force
 from raftlog.server.services.routing import match_method, methods_of
-from raftlog.util.text import printable
 
 
-def v1_call_routes(machines: HttpMachines) -> Sequence[Route]:
+def call_routes(machines: HttpMachines) -> Sequence[Route]:
     """Return the routes `POST /v1/METHOD`, which take arguments by name and respond with `{"result": ...}`.
 
-    Values are in the form of `raftlog.machine.json_form`, and errors are typed. `POST /v1/all-shards/METHOD` runs a
+    Values are in the form of `raftlog.machine.json_form`. `POST /v1/all-shards/METHOD` runs a
     call in each shard, and its result is the list of their results.
     """
 
     async def handle(request: web.Request, *, all_shards: bool = False) -> web.Response:
-        machine, method, content = await _read_call(request, machines)
+        content = await request.read()
+        machine, method = find_method(request, machines)
         check_query(request, CALL_PARAMETERS)
         try:
             with user_code(FailureKind.INVALID, method.call.where, passes=(BadJson,)):
-                arguments = await _read_arguments(machine, method, content, read_arguments)
+                arguments = await read_json(
+                    machine.dispatcher.node,
+                    machine.running,
+                    method.call,
+                    content,
+                    partial(read_arguments, method),
+                )
         except BadJson as error:
             raise HttpRefused(400, f"{method.call.where}: {error}", fields={"path": error.path}) from None
         if all_shards:
@@ -116,43 +117,6 @@ async def _call_all_shards(
     raise HttpRefused(first.status, reason, type=first.type, fields={**first.fields, "shards": shards})
 
 
-def call_routes(machines: HttpMachines) -> Sequence[Route]:
-    """Return the routes `POST /call/METHOD`, in whose JSON bytes are base64 and some objects are arrays.
-
-    The response status gives the outcome:
-
-    - 200: success; the body is the result.
-    - 409: the state machine raised a declared error, and nothing changed.
-    - 400, 413, 422, 503: the call certainly had no effect.
-    - 500: the state machine failed while running the call.
-    - 504: the outcome is unknown.
-
-    The node sends each request through its own client session, so a request is applied at most once. A request that
-    the caller repeats is a new command, unless it has an `Idempotency-Key`. The level `own-writes` covers only
-    calls made through this node. The header `Raftlog-Index` is an index in the called state machine's log.
-    """
-
-    async def handle(request: web.Request) -> web.Response:
-        machine, method, content = await _read_call(request, machines)
-        try:
-            return await _call(request, machine, method, content)
-        except MachineError as error:
-            return _declared_error_response(error)
-        except CALL_FAILURES as error:
-            return _failure_response(request, failure_of(request, machine, method, error))
-
-    return with_named_variant(
-        Route("POST", "/call/{name}", AccessRole.READ, handle, takes_limited_roles=True)
-    )
-
-
-async def _read_call(
-    request: web.Request, machines: HttpMachines
-) -> tuple[TargetMachine, Method[..., ..., Any], bytes]:
-    content = await request.read()
-    return *find_method(request, machines), content
-
-
 def find_method(request: web.Request, machines: HttpMachines) -> tuple[TargetMachine, Method[..., ..., Any]]:
     """Return a request's state machine and method. Callers without any such role learn nothing of the methods."""
     name = request.match_info["name"]
@@ -170,52 +134,3 @@ def find_method(request: web.Request, machines: HttpMachines) -> tuple[TargetMac
     if not is_query(method):
         reject_preconditions(request)
     return machine, method
-
-
-async def _read_arguments(
-    machine: TargetMachine,
-    method: Method[..., ..., Any],
-    content: bytes,
-    read: Callable[[Method[..., ..., Any], bytes], tuple[Any, ...]],
-) -> tuple[Any, ...]:
-    return await read_json(
-        machine.dispatcher.node, machine.running, method.call, content, partial(read, method)
-    )
-
-
-async def _call(
-    request: web.Request, machine: TargetMachine, method: Method[..., ..., Any], content: bytes
-) -> web.Response:
-    with user_code(FailureKind.INVALID, method.call.where):
-        try:
-            arguments = await _read_arguments(machine, method, content, decode_arguments)
-        except (TypeError, ValueError) as error:
-            raise CallFailure(FailureKind.INVALID, str(error)) from None
-    value = await dispatch(request, machine, CallOptions.of(request), method, arguments)
-    # Only /v1/ can show some values, such as a dict whose keys are tuples.
-    with user_code(FailureKind.FAULT, "the call ran, but /call/ cannot show its result; use /v1/", "unknown"):
-        response = json_response(plain_value(method, value))
-    response.headers[INDEX_HEADER] = str(machine.reflected)
-    return response
-
-
-def _failure_response(request: web.Request, failure: CallFailure) -> web.Response:
-    refused = HttpRefused.of(failure)
-    if failure.kind is FailureKind.FORBIDDEN:
-        raise refused
-    status = 504 if failure.outcome == "unknown" else refused.status
-    response = _error_response(status, failure.outcome, printable(str(failure)))
-    if failure.kind is FailureKind.UNAVAILABLE and IDEMPOTENCY_KEY in request.headers:
-        response.headers["Retry-After"] = "1"
-    return response
-
-
-def _declared_error_response(error: MachineError) -> web.Response:
-    name = type(error).__name__
-    with suppress(CallFailure), user_code(FailureKind.FAULT, "only /v1/ can show these fields"):
-        return _error_response(409, "error", name, fields=fields_of(error))
-    return _error_response(409, "error", name)
-
-
-def _error_response(status: int, outcome: str, error: str, **more: object) -> web.Response:
-    return json_response({"outcome": outcome, "error": error, **more}, status)

@@ -1,6 +1,7 @@
 """Turns whatever ends an HTTP request into a JSON response: rejections, malformed requests and internal errors."""
 
 import asyncio
+import re
 import sys
 from collections.abc import Callable
 from typing import Any
@@ -8,7 +9,7 @@ from typing import Any
 from aiohttp import web
 
 from raftlog.server.http.request_body import MAX_BODY_BYTES
-from raftlog.server.http.routing import TYPED_ERRORS, UNREADABLE_BODY, Handler, HttpRefused, json_response
+from raftlog.server.http.routing import UNREADABLE_BODY, Handler, HttpRefused, json_response
 from raftlog.server.internal_errors import (
     HANDLER_ERRORS,
     INTERNAL_ERROR,
@@ -21,6 +22,8 @@ from raftlog.util.text import printable
 
 EVENT_STREAM = "text/event-stream"
 OnError = Callable[[BaseException], None]
+_WITHOUT_VERSION = re.compile(r"(/machines/[^/]+)?/(?:call/(.+?)|(events|openapi\.json))/?")
+"""The paths whose routes are under `/v1`."""
 
 
 async def answer_errors(request: web.Request, handler: Handler, on_error: OnError) -> web.StreamResponse:
@@ -66,6 +69,8 @@ def _rejection(request: web.BaseRequest, error: BaseException, on_error: OnError
 
 def _message(request: web.BaseRequest, error: web.HTTPException) -> str:
     match error.status:
+        case 404 if match := _WITHOUT_VERSION.fullmatch(request.path):
+            return f"there is nothing at {request.path}: use {match[1] or ''}/v1/{match[2] or match[3]}"
         case 404:
             return f"there is nothing at {request.path}"
         case 405:
@@ -79,13 +84,9 @@ def _message(request: web.BaseRequest, error: web.HTTPException) -> str:
 def _response(request: web.BaseRequest, refused: HttpRefused) -> web.Response:
     if refused.status == 503 and request.method == "GET" and request.headers.get("Accept") == EVENT_STREAM:
         return web.Response(body=retry_later(str(refused)), content_type=EVENT_STREAM)
-    is_typed = TYPED_ERRORS in request
-    # The message may quote a header that is not UTF-8.
-    message = str(refused).encode(errors="backslashreplace").decode()
-    outcome = {"outcome": "unknown"} if refused.applied == "unknown" else {}
-    response = json_response(refused.body if is_typed else {**outcome, "error": message}, refused.status)
+    response = json_response(refused.body, refused.status)
     response.headers.update(refused.headers)
-    if is_typed and refused.status == 503:
+    if refused.status == 503:
         response.headers["Retry-After"] = "1"
     if refused.status == 401:
         # With `Basic`, a browser would hold a script's request for its password dialog, and hide the rejection.
@@ -114,10 +115,10 @@ class HttpConnection(web.RequestHandler):
         """Respond to a request that is no valid HTTP, or whose error got past `answer_errors`."""
         if request.writer.output_size or (isinstance(exc, ConnectionError) and status == 500):
             raise ConnectionResetError
-        if status == 400:  # the path is unknown, so the body has the fields of both kinds of routes
+        if status == 400:
             first_line = printable((message or "").partition("\n")[0][:200])
             refused = HttpRefused(400, f"this is no valid HTTP request: {first_line}")
-            response = json_response({**refused.body, "error": str(refused)}, 400)
+            response = json_response(refused.body, 400)
         elif isinstance(exc, UnicodeError) and "Expect" in request.headers:  # aiohttp cannot quote the header
             response = _response(
                 request, HttpRefused(417, "the only supported Expect header is 100-continue")

@@ -1,9 +1,9 @@
-"""The routes `GET /v1/events` and `GET /events`, which stream a state machine's events as server-sent events."""
+"""The route `GET /v1/events`, which streams a state machine's events as server-sent events."""
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing, suppress
-from functools import cache, partial
+from functools import partial
 
 import msgspec
 from aiohttp import web
@@ -15,14 +15,12 @@ from raftlog.client.subscription import Batch
 from raftlog.core.topology import machine_name_in
 from raftlog.core.versions import BEGINS_HISTORY
 from raftlog.machine.call_errors import CallFailed
-from raftlog.machine.event import BEGINNING, NOW, AnyEvent, Event, Now, Position, parse_start
+from raftlog.machine.event import BEGINNING, NOW, AnyEvent, Now, Position, parse_start
 from raftlog.machine.json_form import class_form
 from raftlog.machine.serialization import approximate_size
-from raftlog.machine.values.type_tree import is_native
 from raftlog.server.access import AccessRole
 from raftlog.server.http.routing import (
     PERMIT,
-    TYPED_ERRORS,
     HttpMachines,
     HttpRefused,
     Route,
@@ -42,7 +40,7 @@ _START_SECONDS = 5.0
 _STREAM_ENDS = (StopAsyncIteration, Compacted, CallFailed, SubscriptionRefused)
 
 
-def event_routes(machines: HttpMachines, *, v1: bool = False) -> Sequence[Route]:
+def event_routes(machines: HttpMachines) -> Sequence[Route]:
     """Return the routes that stream a state machine's events, each exactly once and in log order.
 
     An event's id is the position after that event. A client that sends the last id as `Last-Event-ID`, as a
@@ -51,7 +49,7 @@ def event_routes(machines: HttpMachines, *, v1: bool = False) -> Sequence[Route]
     Query parameters: `from` (a position, or `now`, which includes the events of every command called after the
     response begins), `prefix` (of keys), and `kind` (repeatable).
 
-    With `v1` the route is `/v1/events`, whose events are in the form of `raftlog.machine.json_form`.
+    Events are in the form of `raftlog.machine.json_form`.
     """
 
     async def stream(request: web.Request) -> web.StreamResponse:
@@ -61,8 +59,7 @@ def event_routes(machines: HttpMachines, *, v1: bool = False) -> Sequence[Route]
             partial(match_events, names),
             f"the events {', '.join(names)}" if names else "events",
         )
-        if v1:
-            check_query(request, ("from", "prefix"), repeatable=("kind",))
+        check_query(request, ("from", "prefix"), repeatable=("kind",))
         prefix = request.query.get("prefix", "")
         return await stream_events(request, machine, prefix, chunks(request, machine, prefix))
 
@@ -81,9 +78,8 @@ def event_routes(machines: HttpMachines, *, v1: bool = False) -> Sequence[Route]
                         FailureKind.FAULT, "an event does not match its class", passes=_STREAM_ENDS
                     ):
                         batch = await events.batch()
-                        size = approximate_size(batch.events) if v1 else 0
                         chunk = await thread_if_large(
-                            size, partial(_format, batch, format_position, _form if v1 else _fields)
+                            approximate_size(batch.events), partial(_format, batch, format_position)
                         )
                     yield chunk
             except StopAsyncIteration:
@@ -91,12 +87,9 @@ def event_routes(machines: HttpMachines, *, v1: bool = False) -> Sequence[Route]
             except Compacted as gone:
                 first = {"first": format_position(gone.first)}
                 data = HttpRefused(410, str(gone), type="events_gone", fields=first).body
-                yield b"event: gone\ndata: %b\n\n" % msgspec.json.encode(
-                    data if v1 else {**first, "error": str(gone)}
-                )
+                yield b"event: gone\ndata: %b\n\n" % msgspec.json.encode(data)
 
-    path = "/v1/events" if v1 else "/events"
-    return with_named_variant(Route("GET", path, AccessRole.READ, stream, takes_limited_roles=True))
+    return with_named_variant(Route("GET", "/v1/events", AccessRole.READ, stream, takes_limited_roles=True))
 
 
 async def stream_events(
@@ -151,8 +144,7 @@ async def stream_events(
         finally:
             on_response()
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
-        if TYPED_ERRORS in request:
-            response.headers["X-Accel-Buffering"] = "no"  # else nginx holds events back
+        response.headers["X-Accel-Buffering"] = "no"  # else nginx holds events back
         await response.prepare(request)
         # On a later error just end the stream: the client reconnects, and then gets the reason.
         clock = loop.time
@@ -160,8 +152,8 @@ async def stream_events(
         with suppress(SubscriptionRefused, HttpRefused, CallFailed, CallFailure, ConnectionResetError):
             while text:
                 check_role()
-                # A node that is cut off misses events. The older route stays open, as in earlier releases.
-                if (machine.is_serving() or TYPED_ERRORS not in request) and not _has_left_node(machine):
+                # A node that is cut off misses events.
+                if machine.is_serving() and not _has_left_node(machine):
                     serving_at = clock()
                 elif clock() - serving_at > ISOLATED_SECONDS:
                     break
@@ -193,23 +185,17 @@ def _no_room(full: TooManySubscribers) -> HttpRefused:
     return HttpRefused(503, str(full), type="too_many_subscribers")
 
 
-def _format(
-    batch: Batch[AnyEvent], format_position: Callable[[Position], str], data: Callable[[AnyEvent], object]
-) -> bytes:
+def _format(batch: Batch[AnyEvent], format_position: Callable[[Position], str]) -> bytes:
     rows = [
         b"event: %b\nid: %b\ndata: %b\n\n"
         % (
             type(event).__name__.encode(),
             format_position(_after(position, batch.position)).encode(),
-            msgspec.json.encode(data(event)),
+            msgspec.json.encode(class_form(type(event)).write(event)),
         )
         for event, position in zip(batch.events, batch.places, strict=True)
     ]
     return b"".join((*rows, b"id: %b\n\n" % format_position(batch.position).encode()))
-
-
-def _form(event: AnyEvent) -> object:
-    return class_form(type(event)).write(event)
 
 
 def _after(position: Position, batch_end: Position) -> Position:
@@ -221,15 +207,6 @@ def _after(position: Position, batch_end: Position) -> Position:
 
 def _without_history(position: Position) -> str:
     return str(position.in_history(""))
-
-
-def _fields(event: AnyEvent) -> object:
-    if not (isinstance(event, Event) and _is_native(type(event))):
-        return _form(event)
-    return {name: getattr(event, name) for name in event.__struct_fields__}
-
-
-_is_native: Callable[[type], bool] = cache(is_native)
 
 
 def _kinds(request: web.Request, kinds: dict[str, type[AnyEvent]]) -> Sequence[type[AnyEvent]]:

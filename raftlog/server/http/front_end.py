@@ -44,7 +44,6 @@ from raftlog.server.http.routing import (
     CALLER_ROLE,
     OWNS_PARAMETERS,
     PERMIT,
-    TYPED_ERRORS,
     HttpMachines,
     HttpRefused,
     Route,
@@ -179,7 +178,7 @@ FrontEndHandler = Callable[[FrontEndNode, web.Request], Awaitable[web.StreamResp
 
 @dataclass(frozen=True, slots=True)
 class FrontEndRoute:
-    """A route of a front end that has typed errors, and appears in `/openapi.json`.
+    """A route of a front end that passes declared errors on, and appears in `/v1/openapi.json`.
 
     A role for a part of the state machine is enough to reach the handler, which must therefore use the state machine
     only through `FrontEndNode.call` and `FrontEndNode.stream`. Unknown URL parameters are rejected.
@@ -216,7 +215,7 @@ _Entry = tuple[AccessRole, FrontEndHandler] | FrontEndRoute
 _Handlers = Mapping[tuple[str, str], _Entry]
 """The required role and the handler for each (method, path)."""
 _Routers = dict[bool, web.UrlDispatcher]
-"""The routers of a class, by whether their routes have typed errors."""
+"""The routers of a class, by whether their routes are `FrontEndRoute`s."""
 
 
 class FrontEndRoutes:
@@ -258,45 +257,40 @@ class FrontEndRoutes:
             web.HTTPMethodNotAllowed: a front end has the path, but not for this method.
         """
         kinds = dict.fromkeys((*(machine.kind for machine in self._machines.running), *self._configured))
-        routers = [(kind, *item) for kind in kinds for item in self._routers_of(kind).items()]
+        routers = [(kind, router) for kind in kinds for router in self._routers_of(kind).values()]
         # Different patterns may match one URL, so ask every class. None stands for the built-in routes.
-        hits: dict[type[StateMachine] | None, tuple[bool, web.UrlMappingMatchInfo]] = {}
-        wrong_methods: list[tuple[bool, web.HTTPException]] = []
-        for kind, is_typed, router in (*routers, (None, True, self._built_in)):
+        hits: dict[type[StateMachine] | None, web.UrlMappingMatchInfo] = {}
+        wrong_methods: list[web.HTTPException] = []
+        for kind, router in (*routers, (None, self._built_in)):
             match = await router.resolve(request)
             if match.http_exception is None:
-                hits.setdefault(kind, (is_typed, match))
+                hits.setdefault(kind, match)
             elif not isinstance(match.http_exception, web.HTTPNotFound):
-                wrong_methods.append((is_typed, match.http_exception))
+                wrong_methods.append(match.http_exception)
         if hits:
-            is_typed, match = hits[self._choose(request, hits, kinds)]
-            if is_typed:
-                request[TYPED_ERRORS] = True
+            match = hits[self._choose(request, hits, kinds)]
             request.match_info.update(match)
             return self._routes[match.route]
         if wrong_methods:
-            is_typed, error = wrong_methods[0]
-            if is_typed:
-                request[TYPED_ERRORS] = True
-            raise error
+            raise wrong_methods[0]
         return None
 
     def _choose(
         self,
         request: web.Request,
-        hits: Mapping[type[StateMachine] | None, tuple[bool, web.UrlMappingMatchInfo]],
+        hits: Mapping[type[StateMachine] | None, web.UrlMappingMatchInfo],
         kinds: Iterable[type[StateMachine]],
     ) -> type[StateMachine] | None:
         """Return whose route serves a request. That route rejects an ambiguous request, after authentication."""
         first = next(iter(hits))
         if first is None:
             return None
-        method = hits[None][1].get("name") if None in hits else None
+        method = hits[None].get("name") if None in hits else None
         claimants = request[_CLAIMANTS] = frozenset(
             kind for kind in kinds if kind in hits or method in methods_of(kind)
         )
         if len(hits) > 1:
-            name = machine_named_in_path(hits[first][1])
+            name = machine_named_in_path(hits[first])
             with suppress(HttpRefused):
                 kind = self._machines.find(request, claimants.__contains__, name=name).kind
                 return kind if kind in hits else None if None in hits else first

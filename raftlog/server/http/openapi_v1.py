@@ -1,4 +1,4 @@
-"""Describes the routes with typed errors in OpenAPI: `/v1/METHOD`, its watch, `/v1/events`, each `FrontEndRoute`."""
+"""Describes the routes of a state machine in OpenAPI: `/v1/METHOD`, its watch, `/v1/events`, each `FrontEndRoute`."""
 
 import inspect
 import re

@@ -33,7 +33,6 @@ _FOR_HEAD: web.RequestKey[bool] = web.RequestKey("for HEAD")
 _REQUEST_SECONDS = 1.0
 _MAX_WAITING = 16
 _LIVENESS_PROBE = b"GET /livez"
-_HAS_TYPED_ERRORS = re.compile(rb"[A-Z]+ (/machines/[^/ ]+)?/(v1|kv)\b")
 _ACCEPTS_EVENTS = re.compile(rb"\naccept: *text/event-stream", re.IGNORECASE)
 _STOP_SECONDS = 2.0
 _IDLE_SECONDS = 75.0
@@ -272,9 +271,7 @@ class SurplusConnection(asyncio.Protocol):
             return
         self._answered = True
         alive = data.startswith(_LIVENESS_PROBE)
-        error = (
-            HttpRefused(503, self._reason).body if _HAS_TYPED_ERRORS.match(data) else {"error": self._reason}
-        )
+        error = HttpRefused(503, self._reason).body
         status, kind, body = "503 Service Unavailable", "application/json", json.dumps(error).encode()
         if alive:
             status, body = "200 OK", b'{"alive": true}'

@@ -35,15 +35,13 @@ CALLER_ROLE: web.RequestKey[AccessRole] = web.RequestKey("role")
 """Request key of the caller's cluster-wide role."""
 PERMIT: web.RequestKey[Permit] = web.RequestKey("permit")
 """Request key of the caller's `Permit`. Set only on routes with `takes_limited_roles`."""
-TYPED_ERRORS: web.RequestKey[bool] = web.RequestKey("typed errors")
-"""Request key that is set if errors have a type, a message, fields and `applied`. Older routes have only `error`."""
 OWNS_PARAMETERS: web.RequestKey[bool] = web.RequestKey("owns parameters")
 """Request key that is set if a URL parameter `machine` is an argument, so that only the path names a state machine."""
 UNREADABLE_BODY = (web.RequestPayloadError, HttpProcessingError)
 """The errors from reading a malformed request body. Handlers let them through, and the port responds with 400."""
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 PREFIX = "/machines/"
-"""The prefix of paths that name a state machine, as in `/machines/shop/call/sell`."""
+"""The prefix of paths that name a state machine, as in `/machines/shop/v1/sell`."""
 _NAME = "raftlog_machine"
 ERROR_TYPES = {
     400: "invalid_request",
@@ -82,7 +80,7 @@ class Route:
 
     method: str
     path: str
-    """The path in aiohttp's syntax, such as `/call/{method}`."""
+    """The path in aiohttp's syntax, such as `/v1/{method}`."""
     role: AccessRole
     """The role that a caller needs."""
     handler: Handler
@@ -129,7 +127,7 @@ class HttpRefused(Portable, Exception):
 
     @property
     def body(self) -> dict[str, object]:
-        """The JSON body on routes with typed errors."""
+        """The JSON body of the response."""
         return {
             "type": self.type,
             "message": printable(str(self)),

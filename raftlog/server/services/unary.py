@@ -17,7 +17,6 @@ from raftlog.machine.call_errors import ArgumentsRefused, call_error
 from raftlog.machine.calls import is_query, method_named
 from raftlog.machine.json_calls import error_fields, read_arguments, read_words, result_form, signature_of
 from raftlog.machine.method import Method
-from raftlog.machine.older_json import decode_arguments, result_json
 from raftlog.machine.result import Kind, Result, result_too_large
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, public_methods
@@ -119,15 +118,13 @@ async def _answer(
     if message.list_methods:
         return pb.CallReply(outcome=pb.OUTCOME_OK, methods=_methods(node, message.machine, permit))
     if message.HasField("json"):
-        if message.method or message.body or message.client_id or (call.arguments and call.words):
-            reason = "with `json`, give no `method`, `body` or `client_id`, and `arguments` or `words`"
+        if message.body or message.client_id or (call.arguments and call.words):
+            reason = "with `json`, give no `body` or `client_id`, and `arguments` or `words`"
             raise CallRefused(Code.INVALID_ARGUMENT, reason)
-        message.method = call.method
     machine = _machine(node, first, message)
     method = _method(node, machine, message)
-    text = call.SerializeToString() or message.arguments_json.encode()
-    dispatcher.admit_json(text)
-    body = message.body if method is None else await _body(node, machine, method, message)
+    dispatcher.admit_json(call.SerializeToString())
+    body = message.body if method is None else await _body(node, machine, method, call)
     query = message.query if method is None else is_query(method)
     has_key = message.client_id >= FIRST_KEY_ID
     answered_below = message.answered_below if has_key else min(message.answered_below, message.sequence)
@@ -142,7 +139,7 @@ async def _answer(
         key=call.idempotency_key,
         session=(message.client_id, message.sequence, answered_below),
     )
-    render, index = partial(_reply, method, message.HasField("json"), machine=machine.kind, query=query), 0
+    render, index = partial(_reply, method, machine=machine.kind, query=query), 0
     digest = 0
     if call.HasField("seen"):
         if not query or call.all_shards or request.level != Level.LINEARIZABLE:
@@ -159,10 +156,7 @@ async def _answer(
     else:
         result, index = await dispatcher.run(request)
         reply = await thread_if_large(len(result.body) * message.HasField("json"), partial(render, result))
-    # Make the reply fit into one message: first drop the duplicate encoding, then the result itself.
     limit = dispatcher.limits.frame_bytes
-    if reply.result_json and reply.ByteSize() > limit:
-        reply.body = b""  # it repeats `result_json`
     if (size := reply.ByteSize()) > limit:
         reply = render((too_large if query else result_too_large)(size, limit))
         reply.may_retry = False
@@ -185,11 +179,11 @@ def _machine(node: Node, first: type[Machine] | None, request: pb.CallRequest) -
         raise CallRefused(
             Code.INVALID_ARGUMENT, "a state machine has one group: give its name or its number, not both"
         )
-    if request.machine or (request.method and not request.group and has_several_machines(node)):
-        return find_by_method(node, request.machine, request.method)
+    if request.machine or (request.json.method and not request.group and has_several_machines(node)):
+        return find_by_method(node, request.machine, request.json.method)
     group = GroupId(request.group)
     if group == META_GROUP and not (own := node.machines.directory.topology[group]).is_public:
-        return find_by_method(node, own.machine_name, request.method)
+        return find_by_method(node, own.machine_name, request.json.method)
     if not (node.serves(group) or is_placed(node, group)):
         raise CallRefused(Code.INVALID_ARGUMENT, f"this node has no group {group}")
     kind = first if group == META_GROUP else node.machines.class_of(group)
@@ -222,11 +216,10 @@ def _methods(node: Node, name: str, permit: Permit | None) -> list[pb.MethodInfo
 
 def _method(node: Node, machine: RunningMachine, request: pb.CallRequest) -> Method[..., ..., Any] | None:
     """Return the method that a request names, or None if the request has an encoded body."""
-    if not request.method:
+    if not request.json.method:
         if not request.body:
-            raise CallRefused(
-                Code.INVALID_ARGUMENT, "the request names neither a method nor a body: give one"
-            )
+            reason = "the request has neither `json.method` nor `body`: give one"
+            raise CallRefused(Code.INVALID_ARGUMENT, reason)
         return None
     if not issubclass(machine.kind, Machine):
         raise CallRefused(
@@ -234,34 +227,29 @@ def _method(node: Node, machine: RunningMachine, request: pb.CallRequest) -> Met
             "this node's state machine has no named methods: send an encoded body instead",
         )
     try:
-        return method_named(machine.kind, request.method)
+        return method_named(machine.kind, request.json.method)
     except ArgumentsRefused as error:
-        reject_unless_in_force(node, machine, request.method, None, str(error))
+        reject_unless_in_force(node, machine, request.json.method, None, str(error))
         raise CallRefused(Code.INVALID_ARGUMENT, str(error)) from None
 
 
 async def _body(
-    node: Node, machine: RunningMachine, method: Method[..., ..., Any], request: pb.CallRequest
+    node: Node, machine: RunningMachine, method: Method[..., ..., Any], call: pb.JsonCall
 ) -> bytes:
     """Encode the call that a request gives as JSON or as words."""
 
     def encode(content: bytes) -> bytes:
-        if not request.HasField("json"):
-            return method.call.encode_decoded(*decode_arguments(method, content))
-        words = request.json.words
         return method.call.encode_decoded(
-            *(read_words(method, words) if words else read_arguments(method, content))
+            *(read_words(method, call.words) if call.words else read_arguments(method, content))
         )
 
-    text = request.json.arguments if request.HasField("json") else request.arguments_json
     # Words have no fields to remove, but their size decides whether a thread reads them.
-    given = b" ".join(request.json.words) or text.encode()
+    given = b" ".join(call.words) or call.arguments.encode()
     with user_code(FailureKind.INVALID, method.call.where):
         try:
             return await read_json(node, machine, method.call, given, encode)
         except (TypeError, ValueError) as error:
-            advice = f"; the method is {signature_of(method)}" if request.HasField("json") else ""
-            raise CallFailure(FailureKind.INVALID, f"{error}{advice}") from None
+            raise CallFailure(FailureKind.INVALID, f"{error}; the method is {signature_of(method)}") from None
 
 
 def _level(request: pb.CallRequest) -> Level:
@@ -299,7 +287,7 @@ def _reply_of_all(replies: Sequence[pb.CallReply], *, query: bool) -> pb.CallRep
 
 
 def _reply(
-    method: Method[..., ..., Any] | None, in_json_form: bool, result: Result, *, machine: type, query: bool
+    method: Method[..., ..., Any] | None, result: Result, *, machine: type, query: bool
 ) -> pb.CallReply:
     if result.kind not in (Kind.OK, Kind.ERROR):
         error = call_error("" if method is None else method.call.where, result)
@@ -311,23 +299,18 @@ def _reply(
             reason=f"{error.refusal.reason if method is None else error}{leader}",
             may_retry=result.kind is Kind.FAILED and result != NO_KEYS_YET,
         )
-    outcome = pb.OUTCOME_OK if result.kind is Kind.OK else pb.OUTCOME_ERROR
     if method is None:
-        return pb.CallReply(outcome=outcome, body=result.body)
+        return pb.CallReply(
+            outcome=pb.OUTCOME_OK if result.kind is Kind.OK else pb.OUTCOME_ERROR, body=result.body
+        )
     try:
-        if in_json_form:
-            with user_code(
-                FailureKind.FAULT, f"{method.call.where} ran, but its result does not match its annotation"
-            ):
-                return _json_reply(method, result)
-        with user_code(FailureKind.FAULT, f"the result of {method.name} cannot be shown as JSON"):
-            return pb.CallReply(outcome=outcome, result_json=result_json(method, result), body=result.body)
+        with user_code(
+            FailureKind.FAULT, f"{method.call.where} ran, but its result does not match its annotation"
+        ):
+            return _json_reply(method, result)
     except CallFailure as failure:
         applied = "yes" if result.kind is Kind.OK and not query else "no"
-        if in_json_form:
-            return pb.CallReply(outcome=pb.OUTCOME_FAULT, reason=str(failure), applied=applied)
-        outcome = pb.OUTCOME_FAULT if result.kind is Kind.OK else outcome
-        return pb.CallReply(outcome=outcome, reason=str(failure), body=result.body, applied=applied)
+        return pb.CallReply(outcome=pb.OUTCOME_FAULT, reason=str(failure), applied=applied)
 
 
 def _json_reply(method: Method[..., ..., Any], result: Result) -> pb.CallReply:

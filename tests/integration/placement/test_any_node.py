@@ -88,7 +88,7 @@ async def test_http_routes_calls_to_shards(tmp_path):
         assert (await guest.get("/kv?prefix=app/&level=at-least:3")).status == 400
         counts = [shards.count(shard) for shard in range(3)]
         assert await post(guest, "/v1/all-shards/count", prefix="app/") == {"result": counts}
-        assert await post(guest, "/machines/store.1/call/count", prefix="app/") == counts[1]
+        assert await post(guest, "/machines/store.1/v1/count", prefix="app/") == {"result": counts[1]}
         await post(guest, "/machines/store.1/v1/count", 403)
         await post(guest, "/v1/all-shards/count", 403)
         await post(ada, "/v1/all-shards/put", 400, key="k", value="v")
@@ -98,7 +98,7 @@ async def test_http_routes_calls_to_shards(tmp_path):
         )
         assert "different shards" in rejected["message"]
         assert "/v1/all-shards/delete_prefix" in await (await ada.delete("/kv?prefix=app/")).text()
-        paths = (await (await ada.get("/openapi.json")).json())["paths"]
+        paths = (await (await ada.get("/v1/openapi.json")).json())["paths"]
         assert {path.split("/")[2] for path in paths} == {"store"}
         assert "/machines/store/v1/all-shards/count" in paths
         assert "Keys: 6" in str(await post(ada, "/console/view?machine=store"))

@@ -139,7 +139,7 @@ async def test_every_entrance_counts_exactly_while_the_first_state_machine_is_sp
         finally:
             await asyncio.to_thread(blocking.close)
             await dialer.close()
-        async with http.get("/kv/http") as value, http.get("/openapi.json") as document:
+        async with http.get("/kv/http") as value, http.get("/v1/openapi.json") as document:
             assert value.status == 200
             assert {"/v1/put", "/v1/all-shards/count"} <= set((await document.json())["paths"])
             assert f"{name}~" not in await document.text()

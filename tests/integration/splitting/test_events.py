@@ -332,12 +332,12 @@ async def test_an_http_stream_ends_when_a_first_placement_takes_its_replica(tmp_
         group = await until(add, 60, interval=0.05)
         await until(lambda: node.serves(group) and node.is_group_serving(group), 60)
         await ada.put("/kv/before?timeout=60", data="")
-        async with ada.get("/events") as events:
+        async with ada.get("/v1/events") as events:
             resume = {"Last-Event-ID": (await next_event(events))["id"]}
             await at_leader(servers, "change", PlacementChange(machine="store", replicas=1))
             await events.read()
         await ada.put("/kv/after?timeout=60", data="")
-        async with ada.get("/events", headers=resume) as events:
+        async with ada.get("/v1/events", headers=resume) as events:
             assert json.loads((await next_event(events))["data"])["key"] == "after"
 
 

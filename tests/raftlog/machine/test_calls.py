@@ -1,11 +1,11 @@
-"""Calls of a client: results become values or exceptions, and arguments given as JSON are checked."""
+"""Calls of a client: results become values or exceptions."""
 
 import msgspec
 import pydantic
 import pytest
 
 from raftlog import InvalidArgument, Machine, command
-from raftlog.machine.builtin.sessions import LOST, Sessions
+from raftlog.machine.builtin.sessions import LOST
 from raftlog.machine.call_errors import (
     SESSION_LOST,
     AnswerGone,
@@ -21,10 +21,9 @@ from raftlog.machine.call_errors import (
     Skipped,
 )
 from raftlog.machine.calls import decode_result, encode_call, method_named, version_of
-from raftlog.machine.older_json import decode_arguments, result_json
 from raftlog.machine.result import Kind, Result, refusal
 from statemachines.counter import Counter
-from statemachines.kv import Item, KeyValue, Mismatch, Page
+from statemachines.kv import KeyValue, Mismatch
 
 MEANINGS = [
     (Result(Kind.FAULT), MachineFault, "Counter.add: the machine broke while running it"),
@@ -51,8 +50,6 @@ def test_each_kind_of_result_raises_its_exception(
     with pytest.raises(error, match=sentence) as raised:
         decode_result(Counter.add, result)
     assert type(raised.value) is error
-    with pytest.raises(error, match=sentence):
-        result_json(Counter.add, result)
 
 
 def test_every_kind_of_result_has_an_exception_or_a_value() -> None:
@@ -80,49 +77,8 @@ def test_a_body_that_does_not_fit_the_annotation_is_a_value_error() -> None:
         decode_result(KeyValue.set_if_version, Result(Kind.ERROR, msgspec.msgpack.encode(["Strange"])))
 
 
-@pytest.mark.parametrize(
-    "method, text, arguments",
-    [
-        (Counter.add, b"[3]", (3,)),
-        (Counter.add, b'{"amount": 3}', (3,)),
-        (Counter.read, b"", ()),
-        (Counter.read, b" [ ] ", ()),
-        (KeyValue.put, b' ["k", "dg=="] ', ("k", b"v")),
-        (KeyValue.scan, b'["a"]', ("a", None, 1_000)),
-        (KeyValue.scan, '["a"]'.encode("utf-16"), ("a", None, 1_000)),
-        (Sessions.open, b"[true]", (True, 3_600_000)),
-    ],
-)
-def test_arguments_are_a_json_array_or_object(method, text, arguments) -> None:
-    assert decode_arguments(method, text) == arguments
-
-
-@pytest.mark.parametrize(
-    "arguments, sentence",
-    [
-        ("[]", "Counter.add(amount) got 0 arguments"),
-        ("[1, 2]", "Counter.add(amount) got 2 arguments"),
-        ('["x"]', "Counter.add(amount): Expected `int`, got `str` - at `amount`"),
-        ("1", "Counter.add: the arguments are a JSON array, such as [<amount>], or an object"),
-        ("[1", "Counter.add(amount): Input data was truncated"),
-        ("[1]]", "Counter.add(amount): JSON is malformed: trailing characters"),
-        ("[" * 100_000, "Counter.add(amount): Expected `int`, got `array` - at `amount`"),
-    ],
-)
-def test_json_arguments_that_do_not_fit_are_refused_in_one_sentence(arguments: str, sentence: str) -> None:
-    with pytest.raises(ArgumentsRefused) as raised:
-        decode_arguments(Counter.add, arguments.encode())
-    assert str(raised.value) == sentence
-
-
-def test_results_as_json() -> None:
-    assert result_json(Counter.add, Result(Kind.OK, b"\x03")) == "3"
-    page = Page((Item("k", b"v", 1),), None)
-    assert (
-        result_json(KeyValue.scan, Result(Kind.OK, msgspec.msgpack.encode(page))) == '[[["k","dg==",1]],null]'
-    )
+def test_a_declared_error_is_raised() -> None:
     mismatch = Result(Kind.ERROR, msgspec.msgpack.encode(["Mismatch", 4]))
-    assert result_json(KeyValue.set_if_version, mismatch) == '{"error":"Mismatch","version":4}'
     with pytest.raises(Mismatch):
         decode_result(KeyValue.set_if_version, mismatch)
 

@@ -13,7 +13,7 @@ from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.calls import decode_result
 from raftlog.machine.errors import sent_values
-from raftlog.machine.older_json import result_json
+from raftlog.machine.json_calls import error_fields
 from raftlog.machine.result import Kind
 from raftlog.machine.serialization import MachineRefused
 from tests.support.logs import Log, sessionless
@@ -140,7 +140,7 @@ def test_the_client_receives_an_error_equal_to_the_raised_one(error: MachineErro
     assert visible_parts(caught.value) == visible_parts(error)
     for copied in (pickle.loads(pickle.dumps(error)), copy.copy(error)):  # noqa: S301
         assert visible_parts(copied) == visible_parts(error)
-    assert result_json(shop.work, call_result(shop)).startswith(f'{{"error":"{type(error).__name__}"')
+    assert error_fields(caught.value) == error_fields(error)
 
 
 def test_an_undeclared_subclass_of_a_declared_error_keeps_its_class() -> None:

@@ -17,7 +17,6 @@ from raftlog.machine.command_catalog import downgrade_call, unknown_part
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Event
 from raftlog.machine.method import command, query
-from raftlog.machine.older_json import result_json
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.state_machine import Context
 from raftlog.machine.typed_machine import Machine
@@ -67,7 +66,7 @@ def test_dicts_with_numbers_as_keys_are_sorted_by_number_at_level_2() -> None:
     with pytest.raises(Taken) as taken:
         decode_result(Row.sit, answers[3])
     assert list(taken.value.seats) == [-5, 7, 300]
-    assert result_json(Row.read, applier.query(encode_call(Row.read))) == '{"300":"ann","7":"ann","-5":"ann"}'
+    assert list(decode_result(Row.read, applier.query(encode_call(Row.read)))) == [300, 7, -5]
 
 
 def test_numbers_as_keys_are_a_fault_at_the_first_feature_level() -> None:

@@ -150,9 +150,6 @@ class Entrances:
     async def v1(self, text, caller, key):
         return (await self.http("POST", "/v1/add", {"text": text}, caller, key))[0]
 
-    async def call(self, text, caller, key):
-        return (await self.http("POST", "/call/add", [text], caller, key))[0]
-
     async def route(self, text, caller, key):
         return (await self.http("POST", "/texts", text, caller, key))[0]
 
@@ -216,7 +213,7 @@ class Entrances:
         return await getattr(self, entrance)(text, caller, key), await self.stored() - before
 
 
-WITH_KEYS = ["stream", "unary", "v1", "call", "route", "console", "kv", "rqlite"]
+WITH_KEYS = ["stream", "unary", "v1", "route", "console", "kv", "rqlite"]
 ALL = [*WITH_KEYS, "front_end", "kafka"]
 
 

@@ -160,10 +160,9 @@ async def test_parameters_and_fields(awkward, tmp_path):
             assert (type(error), getattr(error, name)) == (failed, "tea")
 
             assert await (await http.post(f"/v1/{echo.name}", json=named)).json() == {"result": named}
-            assert await (await http.post(f"/call/{note.name}", json=named)).json() == "tea"
-            for route in ("v1", "call"):
-                response = await http.post(f"/{route}/{fail.name}", json={"item_": named})
-                assert (response.status, (await response.json())["fields"]) == (409, named)
+            assert await (await http.post(f"/v1/{note.name}", json=named)).json() == {"result": "tea"}
+            response = await http.post(f"/v1/{fail.name}", json={"item_": named})
+            assert (response.status, (await response.json())["fields"]) == (409, named)
             for prefix in ("", "/machines/awkward"):
                 watched = http.get(f"{prefix}/v1/watch/{echo.name}", params=named)
                 assert await first_data(watched) == {"result": named}
@@ -188,14 +187,13 @@ async def test_methods(awkward, tmp_path):
         server.client() as client,
         aiohttp.ClientSession(f"http://{server.http_address}") as http,
     ):
-        paths = (await (await http.get("/openapi.json")).json())["paths"]
+        paths = (await (await http.get("/v1/openapi.json")).json())["paths"]
         assert "get" in paths["/v1/events"]
         operations = [each["operationId"] for path in paths.values() for each in path.values()]
         assert len(operations) == len(set(operations))
         for name in machine_methods(awkward.Named):
             assert await getattr(client.machine(awkward.Named), name)() == name
             assert await (await http.post(f"/v1/{name}")).json() == {"result": name}
-            assert await (await http.post(f"/call/{name}")).json() == name
             assert await first_data(http.get(f"/v1/watch/{name}")) == {"result": name}
             assert "post" in paths[f"/v1/{name}"]
             assert (await call_method([server.advertised], name, [], **DEFAULTS)).value == name

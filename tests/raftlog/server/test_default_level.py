@@ -37,8 +37,8 @@ async def test_queries_without_a_level_are_linearizable(tmp_path, monkeypatch):
             await client.call(KeyValue.put, "k", b"v")
             await client.call(KeyValue.get, "k")
         await call(address, "get", "k")
-        url = f"http://{server.http_address}/call/get"
-        async with aiohttp.ClientSession() as session, session.post(url, json=["k"]) as answer:
+        url = f"http://{server.http_address}/v1/get"
+        async with aiohttp.ClientSession() as session, session.post(url, json={"key": "k"}) as answer:
             assert answer.status == 200
         assert (await asyncio.to_thread(raftlog, "kv", "get", "k", "--node", address)).out == "v"
     assert levels == [Level.LINEARIZABLE] * 4

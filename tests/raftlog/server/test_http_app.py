@@ -24,7 +24,7 @@ def test_probes_status_metrics_and_calls(tmp_path):
         status, reason = fetch(f"{url}/readyz")
         assert status == 503
         assert "waits to be initialised" in json.loads(reason)["reason"]
-        assert fetch(f"{url}/call/put", ["a", "MQ=="])[0] == 503
+        assert fetch(f"{url}/v1/put", {"key": "a", "value": "1"})[0] == 503
         assert b"raftlog_serving 0.0" in fetch(f"{url}/metrics")[1]
 
         initialise_cluster(server)
@@ -34,8 +34,8 @@ def test_probes_status_metrics_and_calls(tmp_path):
         assert "only 0 of 1 voters" in json.loads(verdict)["reason"]
         assert fetch(f"{url}/may-stop?node=n1,n2")[0] == 404
         assert fetch(f"{url}/may-stop?nodes=n2")[0] == 400
-        assert fetch(f"{url}/call/put", ["a", "MQ=="])[0] == 200
-        assert json.loads(fetch(f"{url}/call/get", ["a"])[1])[0] == "MQ=="
+        assert fetch(f"{url}/v1/put", {"key": "a", "value": "1"})[0] == 200
+        assert json.loads(fetch(f"{url}/v1/get", {"key": "a"})[1])["result"]["value"] == "1"
         (row,) = json.loads(raftlog("status", str(server.event("listening")["address"]), "--json").out)[
             "nodes"
         ]
@@ -64,8 +64,8 @@ def test_event_streams_end_properly_when_the_node_stops(tmp_path):
     with running_node(tmp_path / "n1", "--http", "127.0.0.1:0") as server:
         initialise_cluster(server)
         url = server.event("serves HTTP requests")["url"]
-        assert fetch(f"{url}/call/put", ["a", "MQ=="])[0] == 200
-        with urlopen(f"{url}/events", timeout=60) as events:
+        assert fetch(f"{url}/v1/put", {"key": "a", "value": "1"})[0] == 200
+        with urlopen(f"{url}/v1/events", timeout=60) as events:
             assert events.readline()
             server.process.terminate()
             assert events.read().endswith(b"\n\n")  # a stream that was cut off would raise IncompleteRead

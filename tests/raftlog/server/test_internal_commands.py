@@ -183,13 +183,12 @@ async def test_no_entrance_lists_or_runs_an_internal_command(tmp_path):
             assert b"is internal" in await unary(
                 pb.CallRequest(json=pb.JsonCall(method=name, arguments="{}"))
             )
-            for path in (f"/v1/{name}", f"/call/{name}", "/console/call"):
+            for path in (f"/v1/{name}", "/console/call"):
                 body = {"method": name} if "console" in path else {}
                 assert (await http.post(path, json=body)).status == 404
         lists = [
             str(pb.CallReply.FromString(await unary(pb.CallRequest(list_methods=True)))),
             json.dumps((await (await http.post("/console/view", json={})).json())["forms"]),
-            await (await http.get("/openapi.json")).text(),
             await (await http.get("/v1/openapi.json")).text(),
         ]
         for text in lists:

@@ -100,7 +100,7 @@ def test_a_failed_sync_ends_the_process_with_one_error_sentence(tmp_path: Path) 
         # An empty file would fail the node's own writes too, so the file appears with its contents.
         (tmp_path / "break").write_bytes(b"unlucky")
         (tmp_path / "break").rename(tmp_path / "n1" / "break")
-        reply = asyncio.run(call(address, "put", "key", "dW5sdWNreQ=="))
+        reply = asyncio.run(call(address, "put", "key", "unlucky"))
         assert reply.outcome == client_pb2.OUTCOME_UNKNOWN
         assert server.end() == 6
         words = [line for line in server.lines if not line.startswith("{")]

@@ -16,6 +16,7 @@ from statemachines.sql import Sql
 from tests.integration.groups.machines import Notes, Purse
 from tests.raftlog.server.front_end.support import Lines, exchange, port_of
 from tests.raftlog.server.http.support import Shop
+from tests.raftlog.server.unary_calls import json_request
 from tests.support.polling import until
 from tests.support.servers import HERE, add_machine, member_of_all
 
@@ -24,16 +25,16 @@ pytestmark = pytest.mark.real
 MACHINES = {"notes": Notes, "drafts": Notes, "purse": Purse, "shop": Shop, "kv": KeyValue}
 CALLS = [
     # machine, method, arguments, the value or a part of the refusal, the status over HTTP
-    ("", "add", [2], "name one of counter, purse", 400),
-    ("counter", "add", [2], 2, 200),
-    ("purse", "add", ["a", 1], 100, 200),
-    ("", "note", ["a"], 1, 200),  # `drafts` gets only calls that name it
-    ("Drafts", "all", [], [], 200),
-    ("notes", "all", [], ["a"], 200),
-    ("", "put", ["a", 1], "which state machine with the method put is meant: name one of shop, kv", 400),
-    ("", "nope", [], "no state machine has the method nope; the cluster has: counter (Counter), notes", 404),
-    ("kv", "note", ["a"], "KeyValue has no method", 404),
-    ("nope", "add", [1], "the cluster has no state machine 'nope'", 404),
+    ("", "add", {"amount": 2}, "name one of counter, purse", 400),
+    ("counter", "add", {"amount": 2}, 2, 200),
+    ("purse", "add", {"name": "a", "amount": 1}, 100, 200),
+    ("", "note", {"line": "a"}, 1, 200),  # `drafts` gets only calls that name it
+    ("Drafts", "all", {}, [], 200),
+    ("notes", "all", {}, ["a"], 200),
+    ("", "put", {}, "which state machine with the method put is meant: name one of shop, kv", 400),
+    ("", "nope", {}, "no state machine has the method nope; the cluster has: counter (Counter), notes", 404),
+    ("kv", "note", {"line": "a"}, "KeyValue has no method", 404),
+    ("nope", "add", {}, "the cluster has no state machine 'nope'", 404),
 ]
 
 
@@ -42,17 +43,17 @@ def session(server):
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("path", ["/machines/{0}/call/{1}", "/call/{1}?machine={0}"])
+@pytest.mark.parametrize("path", ["/machines/{0}/v1/{1}", "/v1/{1}?machine={0}"])
 async def test_http_calls_find_their_machine(tmp_path, path):
     async with member_of_all(tmp_path, Counter, MACHINES, http=HERE) as server, session(server) as http:
         for name, method, arguments, expected, status in CALLS:
-            answer = await http.post(path.format(name, method) if name else f"/call/{method}", json=arguments)
+            answer = await http.post(path.format(name, method) if name else f"/v1/{method}", json=arguments)
             found = await answer.json()
             assert answer.status == status, found
-            assert found == expected if status == 200 else expected in found["error"]
+            assert found == {"result": expected} if status == 200 else expected in found["message"]
         for _ in range(20):
-            await http.post("/machines/counter/call/add", json=[1])
-        index = (await http.post("/call/note", json=["b"])).headers["Raftlog-Index"]
+            await http.post("/machines/counter/v1/add", json={"amount": 1})
+        index = (await http.post("/v1/note", json={"line": "b"})).headers["Raftlog-Index"]
         assert int(index) == server.node.applied(server.node.machines.directory.named("notes").group)
 
 
@@ -60,14 +61,14 @@ async def test_http_calls_find_their_machine(tmp_path, path):
 async def test_unary_calls_find_their_machine(tmp_path):
     async with member_of_all(tmp_path, Counter, MACHINES) as server:
 
-        async def ask(**fields):
-            request = pb.CallRequest(**fields).SerializeToString()
+        async def ask(method, arguments="", **fields):
+            request = json_request(method, arguments, **fields).SerializeToString()
             return json.loads(
                 pb.CallReply.FromString(await server._port.log._service.call(request)).result_json
             )
 
         for name, method, arguments, expected, status in CALLS:
-            asking = ask(machine=name, method=method, arguments_json=json.dumps(arguments))
+            asking = ask(machine=name, method=method, arguments=json.dumps(arguments))
             if status == 200:
                 assert await asking == expected
             else:
@@ -82,28 +83,27 @@ async def test_unary_calls_find_their_machine(tmp_path):
 @pytest.mark.medium
 async def test_events_and_the_description_cover_all_machines(tmp_path):
     async with member_of_all(tmp_path, Counter, MACHINES, http=HERE) as server, session(server) as http:
-        await http.post("/call/note", json=["usual"])
-        await http.post("/machines/drafts/call/note", json=["draft"])
-        for path, line in (("/events?kind=Written", b"usual"), ("/machines/drafts/events", b"draft")):
+        await http.post("/v1/note", json={"line": "usual"})
+        await http.post("/machines/drafts/v1/note", json={"line": "draft"})
+        for path, line in (("/v1/events?kind=Written", b"usual"), ("/machines/drafts/v1/events", b"draft")):
             async with http.get(path) as events:
                 assert line in await events.content.readuntil(b"}")
-        assert (await http.get("/events")).status == 400
-        assert (await http.get("/machines/purse/events")).status == 404
+        assert (await http.get("/v1/events")).status == 400
+        assert (await http.get("/machines/purse/v1/events")).status == 404
 
-        text = await (await http.get("/openapi.json")).text()
+        text = await (await http.get("/v1/openapi.json")).text()
         document = json.loads(text)
         assert {
-            "/machines/counter/call/add",
-            "/machines/purse/call/add",
-            "/machines/drafts/call/note",
+            "/machines/counter/v1/add",
+            "/machines/purse/v1/add",
+            "/machines/drafts/v1/note",
         } <= set(document["paths"])
         schemas = document["components"]["schemas"]
         assert set(re.findall(r'#/components/schemas/([^"]+)', text)) <= set(schemas)
-        assert schemas["shop.put_arguments"]["required"] != schemas["kv.put_arguments"]["required"]
-        alone = await (await http.get("/machines/purse/openapi.json")).json()
-        assert set(alone["paths"]) == {
-            f"/machines/purse/{route}/{name}" for route in ("call", "v1") for name in ("add", "read")
-        } | {"/machines/purse/v1/watch/read"}
+        alone = await (await http.get("/machines/purse/v1/openapi.json")).json()
+        assert set(alone["paths"]) == {f"/machines/purse/v1/{name}" for name in ("add", "read")} | {
+            "/machines/purse/v1/watch/read"
+        }
 
 
 @pytest.mark.medium

@@ -185,7 +185,6 @@ async def test_a_role_for_a_prefix_covers_only_its_keys(tmp_path):
             ("GET", "/kv?prefix={}"),
             ("GET", "/kv-watch?prefix={}"),
             ("GET", "/machines/kv/v1/events?prefix={}"),
-            ("GET", "/machines/kv/events?prefix={}"),
             ("DELETE", "/kv?prefix={}"),
         ]:
             for prefix, status in (("app/", 200), ("app", 403)):

@@ -123,7 +123,7 @@ async def test_a_prefix_role_holds_for_events_a_live_copy_and_http(tmp_path):
             ("GET", "/kv/flags/a", True),
             ("GET", "/kv?prefix=flags/", True),
             ("GET", "/kv-watch?prefix=flags/", True),
-            ("GET", "/machines/kv/events?prefix=flags/", True),
+            ("GET", "/machines/kv/v1/events?prefix=flags/", True),
             ("DELETE", "/kv?prefix=shop/", True),
             ("PUT", "/kv/flags/a", False),
             ("DELETE", "/kv/flags/a", False),
@@ -134,7 +134,7 @@ async def test_a_prefix_role_holds_for_events_a_live_copy_and_http(tmp_path):
                     "/kv/secret",
                     "/kv",
                     "/kv-watch",
-                    "/machines/kv/events",
+                    "/machines/kv/v1/events",
                     "/v1/events?kind=Changed&prefix=s",
                 )
             ),
@@ -163,7 +163,7 @@ async def test_sessions_and_idempotency_keys_belong_to_their_callers(tmp_path):
         for session in sessions:
             assert await other.options(machine=SESSIONS).call(Sessions.close, session) is False
             request = pb.CallRequest(
-                client_id=session, sequence=1, machine="kv", method="delete", arguments_json='["alive"]'
+                client_id=session, sequence=1, machine="kv", body=KeyValue.delete.call.encode("alive")
             )
             reply = await dialer.call(
                 server.advertised, "/raftlog.pb.Log/Call", request.SerializeToString(), timeout=60

@@ -1,11 +1,11 @@
 """The console's search and offset reset, on a state machine without a node."""
 
-import json
-
+import msgspec
 import pytest
 
 from raftlog import ConsolePage, Context
-from statemachines.topics import console, console_search
+from raftlog.server.console.page import Given
+from statemachines.topics import Topics, console, console_search
 from statemachines.topics.consumer_groups import Joining
 from statemachines.topics.errors import TopicsError
 from statemachines.topics.transactions import Claim
@@ -92,8 +92,11 @@ async def test_a_reset_offers_offsets_within_the_partition(choice, expected):
     topics.append(Context(), "t", 0, batch(b"a", b"b", b"c", times=[1000, 2000, 3000]))
     topics.delete_records("t", 0, 1)
     page = await show(topics, group="g", reset="t", **choice)
-    offered = [json.loads(action.given)["offsets"] for _, action in page.actions]
-    assert offered == ([] if expected is None else [{"0": expected}])
+    offered = [
+        msgspec.json.decode(action.given, type=Given).decode(Topics.reset_offsets)["offsets"]
+        for _, action in page.actions
+    ]
+    assert offered == ([] if expected is None else [{0: expected}])
 
 
 def test_a_rejected_reset_changes_nothing():

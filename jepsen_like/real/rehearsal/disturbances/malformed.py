@@ -64,12 +64,12 @@ _DOCUMENTS = (
     ),
 )
 _READ_PATHS = (
-    *("/status", "/metrics", "/readyz", "/openapi.json", "/console/state", "/machines/sql/nodes"),
+    *("/status", "/metrics", "/readyz", "/v1/openapi.json", "/console/state", "/machines/sql/nodes"),
     *("/machines/sql/db/query", "/machines/kv/v1/events", "/machines/kv/kv/k"),
     *(f"/machines/{STORE}/kv", f"/machines/{STORE}/kv-watch", f"/machines/{STORE}.99/kv/k"),
 )
 _BODY_PATHS = (
-    *("/machines/kv/v1/get", "/machines/kv/v1/put", "/machines/kv/v1/txn", "/machines/kv/call/get"),
+    *("/machines/kv/v1/get", "/machines/kv/v1/put", "/machines/kv/v1/txn"),
     *(f"/machines/{STORE}/v1/get", f"/machines/{STORE}/v1/all-shards/scan"),
     *(
         "/machines/sql/db/query",

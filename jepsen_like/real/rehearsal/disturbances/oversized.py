@@ -32,7 +32,7 @@ MAX_PEAK_RISE = 150 << 20
 async def send_requests(deployment: Deployment, random: Random) -> int:
     """Send every port a request that is too large, or that announces too many bytes."""
     node, bearer = deployment.pick_node(random), deployment.bearer(random.choice(("reader", "intruder")))
-    path = random.choice(("/machines/kv/v1/put", "/machines/kv/call/get", "/machines/sql/db/query"))
+    path = random.choice(("/machines/kv/v1/put", "/machines/kv/v1/get", "/machines/sql/db/query"))
     bomb = gzip.compress(bytes(8 << 20), 1)
     http = [
         http_request("POST", path, bearer, b" " * (3 << 20)),

@@ -41,7 +41,7 @@ def uploads(deployment: Deployment) -> list[bytes]:
     compressed = gzip.compress(b'["select 1"]', mtime=0)
     return [
         http_request("POST", "/machines/kv/v1/put", bearer, put),
-        http_request("POST", "/machines/kv/call/get", bearer, b'["some key"]'),
+        http_request("POST", "/machines/kv/v1/get", bearer, b'{"key": "some key"}'),
         http_request("PUT", "/machines/kv/kv/k", bearer, b"some text"),
         http_request("PUT", "/machines/kv/kv/k", bearer, chunks, {"Transfer-Encoding": "chunked"}),
         http_request("POST", "/machines/sql/db/query", bearer, b'["select 1"]'),

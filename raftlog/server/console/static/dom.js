@@ -99,7 +99,7 @@ export async function ask(path, parameters, body, seconds = 320) {
   const url = new URL(`console/${path}?${new URLSearchParams(parameters)}`, location.origin + location.pathname);
   const answer = await fetch(url, { ...post, signal: AbortSignal.timeout(seconds * 1000) });
   const said = await answer.json();
-  if (!answer.ok) throw new Refused(sentence(said.error), answer.status);
+  if (!answer.ok) throw new Refused(sentence(said.message), answer.status);
   return said;
 }
 

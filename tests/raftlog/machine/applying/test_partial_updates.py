@@ -19,8 +19,7 @@ from raftlog.core.versions import CHECKS_UPDATES, JUDGES_FINAL_STATE, LEVEL, Ver
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import verify_snapshot
 from raftlog.machine.calls import decode_result
-from raftlog.machine.json_calls import read_arguments
-from raftlog.machine.older_json import decode_arguments, result_json
+from raftlog.machine.json_calls import read_arguments, result_form
 from raftlog.machine.result import Kind
 from raftlog.machine.values.codec import Mismatch
 from raftlog.machine.values.field_values import FieldType
@@ -265,12 +264,13 @@ def test_a_patch_changes_only_the_given_fields(method, given, level):
         encode_call(method, Patch(**given)),
         encode_call(method, given),
         method.call.encode(*read_arguments(method, text)),
-        method.call.encode(*decode_arguments(method, text)),
     ]
     for body in bodies:
         node = Node(level)
         node.apply(body)
-        user = json.loads(result_json(Users.read, node.applier.query(encode_call(Users.read))))
+        user = result_form(Users.read).write(
+            decode_result(Users.read, node.applier.query(encode_call(Users.read)))
+        )
         assert user["name"] == given.get("name", "ann")
         assert user["address"]["city"] == given.get("address", {"city": "Oslo"})["city"]
         node.snapshot()

@@ -70,6 +70,6 @@ def from_python(annotation, value):
     return stored(kind, encode_call(kind.add, value))
 
 
-def from_json(annotation, data, read=read_arguments):
+def from_json(annotation, data):
     kind = machine_for(annotation)
-    return stored(kind, kind.add.call.encode(*read(kind.add, msgspec.json.encode({"value": data}))))
+    return stored(kind, kind.add.call.encode(*read_arguments(kind.add, msgspec.json.encode({"value": data}))))

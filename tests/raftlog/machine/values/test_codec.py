@@ -3,7 +3,6 @@
 import dataclasses
 import subprocess
 import sys
-from contextlib import suppress
 from random import Random
 
 import jsonschema
@@ -18,7 +17,6 @@ from raftlog.machine.event import EventBuffer
 from raftlog.machine.invalid_defaults import lenient_decoder
 from raftlog.machine.json_calls import arguments_form, read_arguments
 from raftlog.machine.json_form import Components, form_of
-from raftlog.machine.older_json import decode_arguments
 from raftlog.server.console.machine_page import forms_of
 from tests.raftlog.machine.values.support import Types, exact, machine_for
 from tests.support import ROOT
@@ -112,14 +110,11 @@ def write_everything(seed):
     result, error = (box.apply(body, Context()).body for _ in range(2))
     events.add_event(kind.emits[0](values[4]), "", 1, 0, Context().level)
     text = msgspec.json.encode({parameter: arguments_form(method).members[parameter].form.write(values[0])})
-    older = None
-    with suppress(TypeError):  # the older JSON form lacks some types
-        older = msgspec.json.encode(values[:1]) if method.call.is_native else text
-    return seed, (body, former, result, error, events.rows[0].body, snapshot(box), text, older)
+    return seed, (body, former, result, error, events.rows[0].body, snapshot(box), text)
 
 
 def read_everything(seed, encoded):
-    body, former, result, error, event, chunks, text, older = encoded
+    body, former, result, error, event, chunks, text = encoded
     kind, (name, _, parameter, attribute, _, reason, _, field), values = unusual_machine(seed)
     box, method = kind(), getattr(kind, name)
     box.restore(chunks, 1)
@@ -130,10 +125,9 @@ def read_everything(seed, encoded):
         getattr(method.call.decode_error(error), reason),
         getattr(lenient_decoder(kind.emits[0])(event), field),
         getattr(method.call.decode_any_name(former), parameter),
-        decode_arguments(method, older)[0] if older else values[0],
         *read_arguments(method, text),
     ]
-    assert exact(arrived) == exact(values + values[:1] * 3)
+    assert exact(arrived) == exact(values + values[:1] * 2)
 
 
 @pytest.mark.medium

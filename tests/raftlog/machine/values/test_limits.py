@@ -25,9 +25,7 @@ from raftlog import InvalidArgument, Kind, Result, encode_call
 from raftlog.checks.call_source import call_source
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.extend import decode_result
-from raftlog.machine.json_calls import read_arguments
 from raftlog.machine.json_form import BadJson
-from raftlog.machine.older_json import decode_arguments
 from raftlog.server.console.machine_page import _arguments, forms_of
 from raftlog.server.console.page import ConsolePage
 from tests.raftlog.machine.values.conversions import (
@@ -58,14 +56,13 @@ def test_a_field_is_converted_when_its_class_is_built(kind, annotation, raw, con
     assert machine_for(cls)().add(cls(x=raw)).x == converted
 
 
-@pytest.mark.parametrize("read", [read_arguments, decode_arguments])
 @pytest.mark.parametrize("outer", ["pydantic", "model"])
 @pytest.mark.parametrize("inner", ["pydantic", "typed dict"])
-def test_nested_json_is_converted_once(read, outer, inner):
+def test_nested_json_is_converted_once(outer, inner):
     cls = holder(outer, list[holder(inner, Small, "Inner")])
-    assert content(from_json(cls, {"x": [{"x": 12}]}, read).x[0]) == 1200
+    assert content(from_json(cls, {"x": [{"x": 12}]}).x[0]) == 1200
     with pytest.raises(ValueError, match="less than or equal to 20"):
-        from_json(cls, {"x": [{"x": 21}]}, read)
+        from_json(cls, {"x": [{"x": 21}]})
 
 
 @pytest.mark.parametrize(

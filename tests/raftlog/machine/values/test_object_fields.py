@@ -12,9 +12,9 @@ import pytest
 from raftlog import CheckFailed, Context, Event, Machine, check_machine, command, encode_call, query
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.call_errors import ArgumentsRefused
 from raftlog.machine.calls import decode_result
-from raftlog.machine.older_json import decode_arguments, result_json
+from raftlog.machine.json_calls import read_arguments
+from raftlog.machine.json_form import BadJson
 from tests.support.logs import Log, sessionless
 
 T = TypeVar("T")
@@ -241,10 +241,10 @@ def test_objects_that_would_lose_fields_are_refused_before_sending(kind: Any, va
 
 def test_json_with_a_field_that_is_not_declared_is_refused() -> None:
     shop = machine(list[Append | Remove])
-    whole = b'[[{"type": "Append", "item": {"name": "tea"}}]]'
-    assert decode_arguments(shop.keep, whole) == ([Append(Item("tea"))],)
-    with pytest.raises(ArgumentsRefused, match=r"Shop\.keep: argument 'value' has the key 'to'"):
-        decode_arguments(shop.keep, whole.replace(b'"tea"', b'"tea", "to": "Ann"'))
+    whole = b'{"value": [{"type": "Append", "item": {"name": "tea"}}]}'
+    assert read_arguments(shop.keep, whole) == ([Append(Item("tea"))],)
+    with pytest.raises(BadJson, match=r"value\[0\]\.item\.to: unknown field"):
+        read_arguments(shop.keep, whole.replace(b'"tea"', b'"tea", "to": "Ann"'))
 
 
 def test_private_fields_are_left_out_at_earlier_feature_levels() -> None:
@@ -252,7 +252,7 @@ def test_private_fields_are_left_out_at_earlier_feature_levels() -> None:
     applier = Applier(shop, versions=Versions(3, 1))
     [result] = applier.apply(Log().entry(sessionless(encode_call(shop.keep, Hidden(1, b=2)))))
     assert result.body == msgspec.msgpack.encode({"a": 1, "price": 0.0})
-    assert result_json(shop.read, applier.query(encode_call(shop.read))) == '{"a":1,"_b":2,"price":0.0}'
+    assert decode_result(shop.read, applier.query(encode_call(shop.read)))._b == 2
 
 
 @pytest.mark.medium

@@ -22,10 +22,8 @@ from raftlog.extend import decode_result
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import live_difference
 from raftlog.machine.builtin.idempotency import key_fields
-from raftlog.machine.call_errors import ArgumentsRefused
 from raftlog.machine.json_calls import read_arguments
 from raftlog.machine.json_form import BadJson, form_of
-from raftlog.machine.older_json import decode_arguments
 from raftlog.machine.serialization import approximate_size
 from tests.raftlog.machine.values.support import machine_for
 from tests.support.logs import snapshot
@@ -121,8 +119,6 @@ def test_every_entrance_rejects_a_broken_rule_and_replay_does_not(annotation, va
         encode_call(kind.add, value)
     with pytest.raises(BadJson) as in_json:
         read_arguments(kind.add, content)
-    with pytest.raises(ArgumentsRefused):
-        decode_arguments(kind.add, content)
     assert in_python.value.path.startswith(path)
     assert in_json.value.path.startswith(path)
 
@@ -134,10 +130,9 @@ def test_every_entrance_rejects_a_broken_rule_and_replay_does_not(annotation, va
     kind().restore(snapshot(box), 1)
 
 
-@pytest.mark.parametrize("read", [read_arguments, decode_arguments])
-def test_validators_and_defaults_take_effect_once(read):
+def test_validators_and_defaults_take_effect_once():
     kind, content = machine_for(Order), b'{"value": {"userName": "bob", "tags": "b,a"}}'
-    body, repeated = (kind.add.call.encode(*read(kind.add, content)) for _ in range(2))
+    body, repeated = (kind.add.call.encode(*read_arguments(kind.add, content)) for _ in range(2))
     assert kind().check(body) is None
     first, second = (decode_result(kind.add, kind().apply(body, Context())) for _ in range(2))
     assert first == second

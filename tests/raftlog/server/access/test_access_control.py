@@ -14,6 +14,7 @@ from raftlog import NOW, CallFailed, Kind, SubscriptionRefused, command, encode_
 from raftlog.machine.atomic.paging import PageQuery
 from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.builtin.timer_table import Timers
+from raftlog.machine.json_calls import arguments_form
 from raftlog.machine.state_machine import GROUPS, MACHINE, SESSIONS, TIMERS
 from raftlog.machine.typed_machine import machine_methods
 from raftlog.pb import client_pb2 as pb
@@ -31,6 +32,7 @@ from tests.integration.groups.machines import Notes, Written
 from tests.raftlog.server.access.support import CALLERS, change_list, client_of, guarded, http_of, write_list
 from tests.raftlog.server.front_end.support import port_of
 from tests.raftlog.server.fuzz.machines import Shop
+from tests.raftlog.server.unary_calls import json_request
 from tests.statemachines.topics.raw_client import Connection
 from tests.statemachines.topics.record_batches import batch
 from tests.support.processes import raftlog
@@ -80,6 +82,11 @@ async def by_stream(stack, server, directory, caller):
     return is_allowed
 
 
+def as_json(method, arguments):
+    call = method.call.decode(encode_call(method, *arguments))
+    return json.dumps(arguments_form(method).write(call))
+
+
 async def by_unary_call(stack, server, directory, caller, *, is_raw=False):
     dialer = GrpcDialer(tls=TlsFiles(directory / "ca.pem", token=caller))
     stack.push_async_callback(dialer.close)
@@ -89,8 +96,7 @@ async def by_unary_call(stack, server, directory, caller, *, is_raw=False):
             group, body = server.node.machines.directory.named(machine).group, encode_call(method, *arguments)
             request = pb.CallRequest(group=group, body=body, query=method.call.is_query)
         else:
-            text = msgspec.json.encode(arguments)
-            request = pb.CallRequest(machine=machine, method=method.name, arguments_json=text)
+            request = json_request(method.name, as_json(method, arguments), machine=machine)
         try:
             reply = await dialer.call(
                 server.advertised, "/raftlog.pb.Log/Call", request.SerializeToString(), timeout=60
@@ -113,9 +119,7 @@ async def by_http(stack, server, directory, caller):
     http = await stack.enter_async_context(http_of(server, directory, caller))
 
     async def is_allowed(machine, method, arguments):
-        answer = await http.post(
-            f"/machines/{machine}/call/{method.name}", data=msgspec.json.encode(arguments)
-        )
+        answer = await http.post(f"/machines/{machine}/v1/{method.name}", data=as_json(method, arguments))
         assert answer.status in (200, 409, 403), await answer.text()
         return answer.status != 403
 
@@ -232,14 +236,13 @@ def test_a_link_needs_the_roles_for_both_ends(tmp_path, link, roles):
 
 
 PAGES = [
-    ("GET", "/machines/kv/events", "reader"),
-    ("GET", "/events?kind=Written", "reader clerk"),
-    ("GET", "/machines/drafts/events", "reader"),
+    ("GET", "/machines/kv/v1/events", "reader"),
+    ("GET", "/v1/events?kind=Written", "reader clerk"),
+    ("GET", "/machines/drafts/v1/events", "reader"),
     ("GET", "/db/query?q=select+1", "reader clerk"),
     ("HEAD", "/machines/sql/db/backup", "reader clerk"),
     ("POST", "/db/execute", ""),
     ("POST", "/machines/sql/db/request", ""),
-    ("GET", "/machines/topics/openapi.json", "reader broker checkout billing"),
     ("GET", "/machines/topics/v1/openapi.json", "reader broker checkout billing"),
     *(("GET", path, "reader") for path in ("/", "/console/state", "/status", "/metrics")),
 ]
@@ -251,7 +254,7 @@ async def test_each_page_is_for_its_roles_only(tmp_path):
         sessions = {
             name: await stack.enter_async_context(http_of(server, tmp_path, name)) for name in CALLERS
         }
-        await sessions["admin"].post("/call/note", json=["a"])
+        await sessions["admin"].post("/v1/note", json={"line": "a"})
         for method, path, allowed in PAGES:
             for caller, http in sessions.items():
                 async with http.request(
@@ -261,10 +264,10 @@ async def test_each_page_is_for_its_roles_only(tmp_path):
                         caller,
                         path,
                     )
-        paths = (await (await sessions["clerk"].get("/openapi.json")).json())["paths"]
+        paths = (await (await sessions["clerk"].get("/v1/openapi.json")).json())["paths"]
         assert {path.split("/")[2] for path in paths} == {"notes", "sql"}
         async with http_of(server, tmp_path, "stranger") as http:
-            assert [(await http.get(path)).status for path in ("/db/query?machine=x", "/events")] == [
+            assert [(await http.get(path)).status for path in ("/db/query?machine=x", "/v1/events")] == [
                 401,
                 401,
             ]
@@ -307,7 +310,7 @@ async def test_open_streams_lose_a_machine_and_keep_the_others(tmp_path):
         with pytest.raises(SubscriptionRefused, match="needs the role read:kv"):
             await anext(clerk.subscribe(Changed))
         await clerk.call(Notes.note, "before")
-        written, events = clerk.subscribe(Written), await http.get("/machines/notes/events")
+        written, events = clerk.subscribe(Written), await http.get("/machines/notes/v1/events")
         assert (await anext(written)).line == "before"
         await events.content.readuntil(b"before")
         async with clerk.subscribe(Written, start=NOW) as later:

@@ -127,7 +127,7 @@ async def test_a_connected_client_loses_its_roles_one_by_one(directory):
         assert (await client.call(KeyValue.get, "a")).value == b"1"
         assert (await call(addresses[0], "get", "a", tls=by_name(directory, "shop"))).result_json
         with pytest.raises(UnaryCallFailed, match="needs the role write"):
-            await call(addresses[0], "put", "a", "MQ==", tls=by_name(directory, "shop"))
+            await call(addresses[0], "put", "a", "1", tls=by_name(directory, "shop"))
         (directory / "0.toml").write_text(ops)
         await role_events.get()
         with pytest.raises(SubscriptionRefused, match=r"needs the role read, .* no role to shop"):

@@ -1,5 +1,7 @@
 """The sentences of the console, and the arguments of its forms, without a browser."""
 
+from datetime import timedelta
+
 import msgspec
 import pytest
 
@@ -12,8 +14,8 @@ from raftlog.machine.state_machine import MACHINE
 from raftlog.pb.admin_pb2 import PeerProgress
 from raftlog.server.console.cluster_page import _problems
 from raftlog.server.console.log_entries import _outcome
-from raftlog.server.console.machine_page import forms_of
-from raftlog.server.console.page import explain
+from raftlog.server.console.machine_page import _arguments, forms_of
+from raftlog.server.console.page import ConsolePage, explain
 from statemachines.kv import KeyTooLong, KeyValue
 from statemachines.sql.errors import SqlError
 from statemachines.sql.machine import Sql
@@ -79,8 +81,38 @@ def test_a_command_that_returns_an_error_is_shown_as_rejected(kind, call, return
 
 def test_an_empty_field_is_empty_text_and_only_null_deletes():
     form = forms_of(KeyValue)["set_if_version"]
-    assert form.arguments("{}", {"value": ""}) == b'{"value":""}'
-    assert form.arguments("{}", {"value": None}) == b'{"value":null}'
+    assert form.values({"value": ""}) == {"value": ""}
+    assert form.values({"value": None}) == {"value": None}
+
+
+def click(method, given, **typed):
+    button = ConsolePage(None, {}, may_write=True).action("Run", "Run it?", method, given)
+    return _arguments(method, forms_of(KeyValue)[method.name], button.action.given, typed)
+
+
+@pytest.mark.parametrize("value", [b"dGVh", b"\xff", b""])
+def test_a_button_passes_its_arguments_unchanged(value):
+    given = {"value": value, "ttl": timedelta(minutes=1), "if_version": 2**60 + 1}
+    assert click(KeyValue.put_with_ttl, given, key="dGVh") == ("dGVh", value, 60_000, 2**60 + 1)
+
+
+@pytest.mark.parametrize(
+    "given, problem",
+    [
+        ({}, "ttl: missing"),
+        ({"ttl": 60}, "timedelta"),
+        ({"ttl": "1s", "if_version": "1"}, "if_version: Expected"),
+        ({"ttl": "1s", "size": 1}, "no parameter size"),
+    ],
+)
+def test_a_button_with_invalid_arguments_is_rejected_when_clicked(given, problem):
+    with pytest.raises(ValueError, match=problem):
+        click(KeyValue.put_with_ttl, given, key="k", value="v")
+
+
+def test_a_button_with_plain_json_arguments_is_rejected():
+    with pytest.raises(ValueError, match="unknown field `value`"):
+        _arguments(KeyValue.put, forms_of(KeyValue)["put"], '{"value": "dGVh"}', {"key": "k"})
 
 
 @pytest.mark.parametrize(

@@ -213,11 +213,9 @@ class FrameRequests:
         if values.chance(0.2):
             request.client_id = values.pick(values.pick(*self._sessions[group]), values.unsigned())
             request.sequence, request.answered_below = values.unsigned(), values.unsigned()
-        match values.pick("body", "array", "object", "words"):
+        match values.pick("body", "object", "words"):
             case "body":
                 request.query, request.body = is_query, self._body(group, MACHINE, is_query=is_query)
-            case "array":
-                request.method, request.arguments_json = method, self._json(list(arguments.values()))
             case form:
                 request.json.method = values.mostly(method, values.text())
                 request.json.idempotency_key = values.mostly("", values.text())

@@ -5,13 +5,13 @@ import base64
 import gzip
 import json
 import zlib
+from base64 import b64encode
 from functools import partial
 from urllib.parse import quote
 
 import cramjam
 import zstandard
 
-from raftlog.server.console.page import RECHECK
 from tests.raftlog.server.fuzz.harness import Request, Target
 from tests.raftlog.server.fuzz.machines import CLASSES
 from tests.raftlog.server.fuzz.values import MOMENTS, Values
@@ -19,7 +19,7 @@ from tests.raftlog.server.fuzz.values import MOMENTS, Values
 _METHODS = ["GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "CONNECT", "TRACE", "get"]
 _PAGES = [
     "/may-stop",
-    "/", "/livez", "/readyz", "/status", "/metrics", "/openapi.json", "/v1/openapi.json", "/v1", "/v1/", "/nodes",
+    "/", "/livez", "/readyz", "/status", "/metrics", "/v1/openapi.json", "/v1", "/v1/", "/nodes",
     "/console/state", "/console.js", "/db/backup", "*", "//", "/%", "/%ff", "/machines", "/machines/", "/call/",
 ]  # fmt: skip
 _PARAMETERS = [
@@ -178,9 +178,7 @@ class HttpRequests:
 
     def _events(self) -> Parts:
         values = self._values
-        path = self._prefix(values.pick("kv", "carts", *CLASSES)) + values.pick(
-            "/events", "/v1/events", "/kv-watch"
-        )
+        path = self._prefix(values.pick("kv", "carts", *CLASSES)) + values.pick("/v1/events", "/kv-watch")
         if values.chance(0.3):
             return "GET", path, {"from": ".".join(str(values.unsigned()) for _ in range(3))}, b""
         names = values.some(lambda: values.pick("from", "from", "prefix", "prefix", "kind"), 1)
@@ -205,7 +203,10 @@ class HttpRequests:
             return "POST", "/console/view", {"machine": self._name(name)}, values.json(page)
         page["method"], arguments = values.call(CLASSES[name], as_json=True)
         if values.chance(0.5):
-            page["given"] = json.dumps(values.mostly(arguments, {**arguments, RECHECK: values.junk()}))
+            encoded = {name: b64encode(values.binary()).decode() for name in arguments}
+            page["given"] = json.dumps(
+                values.mostly({"$arguments": encoded}, arguments, {"$recheck": values.junk()})
+            )
         else:
             page["typed"] = {
                 name: values.mostly(json.dumps(value), None, "") for name, value in arguments.items()

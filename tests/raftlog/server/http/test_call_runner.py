@@ -61,9 +61,7 @@ async def test_calls_have_names_and_errors_have_one_shape(tmp_path):
             assert error.keys() == {"type", "message", "fields", "applied"}
             assert (response.status, error["type"], error["applied"]) == (status, kind, applied), path
         assert await (await http.post("/v1/add", json={"amount": 0})).json() == {"result": 0}
-        assert (await http.post("/call/places")).status == 500
         assert await (await http.post("/v1/places")).json() == {"result": [{"key": [1, 2], "value": "here"}]}
-        assert (await (await http.post("/call/none")).json()).keys() == {"error"}
 
         async with http.get("/v1/events?prefix=order/") as events:
             await events.content.readuntil(b"data: ")
@@ -79,11 +77,9 @@ async def test_an_idempotency_key_applies_a_command_once_for_each_caller(tmp_pat
 
         assert await post("/v1/add", "k", {"amount": 3}) == (200, {"result": 3})
         assert await post("/v1/add", '"k"', {"amount": "3"}) == (200, {"result": 3})
-        assert await post("/call/add", "k", [3]) == (200, 3)
         assert await post("/v1/add", "k", {"amount": 3}, Authorization="Bearer other") == (200, {"result": 6})
         status, error = await post("/v1/add", "k", {"amount": 4})
         assert (status, error["type"]) == (422, "idempotency_key_reused")
-        assert (await post("/call/add", "k", [4]))[0] == 422
         for key in ("", '""', "k" * 256):
             assert (await post("/v1/add", key, {"amount": 1}))[0] == 400
         assert await post("/v1/add", "k" * 255, {"amount": 0}) == (200, {"result": 6})

@@ -44,15 +44,10 @@ async def test_the_document_under_v1_lists_each_method_once(tmp_path):
     async with served(tmp_path / "node", KeyValue) as http:
         text = await (await http.get("/v1/openapi.json")).text()
         named = await (await http.get("/machines/kv/v1/openapi.json")).json()
-        whole = await (await http.get("/openapi.json")).json()
     document = json.loads(text)
     assert [path for path in document["paths"] if path.endswith("/put")] == ["/v1/put"]
     assert [path for path in named["paths"] if path.endswith("/put")] == ["/machines/kv/v1/put"]
     assert set(re.findall(r'#/components/schemas/([^"]+)', text)) == set(document["components"]["schemas"])
-    older = {path: item for path, item in whole["paths"].items() if document["paths"].get(path) != item}
-    assert {(path.split("/")[1], item["post"]["deprecated"]) for path, item in older.items()} == {
-        ("call", True)
-    }
 
 
 async def run(*command, cwd):
@@ -72,8 +67,8 @@ async def test_schemathesis_finds_no_server_error_and_no_response_outside_the_sc
     conformance = ("status_code", "content_type", "response_headers", "response_schema")
     checks = ",".join(("not_a_server_error", *(f"{name}_conformance" for name in conformance)))
     async with served(tmp_path / "node", machine) as http:
-        url = str((await http.get("/openapi.json")).url)
-        # Streams never end, and the responses of /call/ are fixed by earlier releases.
+        url = str((await http.get("/v1/openapi.json")).url)
+        # Streams never end.
         scope = ("--include-tag", "v1", "--include-tag", "routes")
         effort = (
             "--max-examples",
@@ -131,7 +126,7 @@ console.log(JSON.stringify(seen));
 async def test_a_generated_typescript_client_calls_a_users_class(tmp_path):
     (tmp_path / "node_modules").symlink_to(Path(shutil.which("openapi-typescript")).parent.parent)
     async with served(tmp_path / "node", Store, further_machines={"kv": KeyValue}) as http:
-        response = await http.get("/openapi.json")
+        response = await http.get("/v1/openapi.json")
         (tmp_path / "openapi.json").write_bytes(await response.read())
         (tmp_path / "client.mts").write_text(CLIENT.replace("URL", str(response.url.origin())))
         await run("openapi-typescript", "openapi.json", "-o", "api.d.ts", cwd=tmp_path)

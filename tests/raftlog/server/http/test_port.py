@@ -95,7 +95,10 @@ async def test_cross_site_requests_are_refused():
 async def test_errors_are_json_and_a_defect_reaches_the_server():
     defects = []
     async with port(on_error=defects.append) as server:
-        assert await fetch(server, "GET", "/nothing") == (404, {"error": "there is nothing at /nothing"})
+        assert await fetch(server, "GET", "/nothing") == (
+            404,
+            {"type": "not_found", "message": "there is nothing at /nothing", "fields": {}, "applied": "no"},
+        )
         assert (await fetch(server, "GET", "/write"))[0] == 405
         assert (await fetch(server, "GET", "/read?defect"))[0] == 500
         assert isinstance(defects[0], ZeroDivisionError)

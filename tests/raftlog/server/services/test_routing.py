@@ -95,12 +95,11 @@ async def test_a_shared_name_is_rejected_at_every_entrance_until_it_is_qualified
         aiohttp.ClientSession(f"http://{server.http_address}") as http,
     ):
         for verb, path in (
-            ("POST", "/call/increment"),
             ("POST", "/v1/increment"),
             ("POST", "/v1/all-shards/increment"),
             ("GET", "/v1/watch/increment"),
             ("GET", "/v1/events?kind=BulkDeleted"),
-            ("GET", "/events"),
+            ("GET", "/v1/events"),
             ("GET", "/kv/total"),  # two different patterns
             ("POST", "/v1/count"),  # a route and a method
         ):
@@ -119,9 +118,9 @@ async def test_a_shared_name_is_rejected_at_every_entrance_until_it_is_qualified
         assert await (await http.post("/machines/kv/v1/count")).json() == {"result": 1}
         assert (await http.post("/v1/get", json={"key": "total"})).status == 200
 
-        paths = (await (await http.get("/openapi.json")).json())["paths"]
-        assert {"/v1/put", "/machines/kv/v1/increment", "/machines/kv/call/increment"} <= set(paths)
-        assert {"/v1/increment", "/call/increment"}.isdisjoint(paths)
+        paths = (await (await http.get("/v1/openapi.json")).json())["paths"]
+        assert {"/v1/put", "/machines/kv/v1/increment"} <= set(paths)
+        assert "/v1/increment" not in paths
 
 
 @pytest.mark.real

@@ -48,7 +48,7 @@ async def test_every_entrance_reports_the_limit_of_subscribers(tmp_path: Path) -
                 )
         async with session.get(f"{url}/kv-watch") as response:
             assert 'event: rejected\ndata: {"type":"too_many_subscribers"' in await response.text()
-        async with session.get(f"{url}/events") as response:
+        async with session.get(f"{url}/v1/events") as response:
             assert (response.status, "no node has room" in await response.text()) == (503, True)
 
         assert "at most 0 subscribers" in (await asyncio.to_thread(raftlog, "status", address)).out

@@ -14,6 +14,7 @@ from raftlog.pb import client_pb2 as pb
 from raftlog.server.services import CallRefused, Code, Service, ServiceLimits
 from raftlog.testing.loop import run
 from tests.raftlog.client.fake_cluster import FakeNode, Log, Register, refuse
+from tests.raftlog.server.unary_calls import json_request
 from tests.support.cluster import SimulatedCluster, cluster_test, leader_of, node_of
 from tests.support.varied import Store
 
@@ -31,11 +32,11 @@ def ask(
 
 def test_methods_are_called_by_name_with_json_arguments() -> None:
     node = FakeNode(Log(), "a")
-    reply = ask(pb.CallRequest(method="add", arguments_json='["x"]'), node)
+    reply = ask(json_request("add", '{"name": "x"}'), node)
     assert (reply.outcome, json.loads(reply.result_json), reply.index) == (pb.OUTCOME_OK, 1, 1)
-    reply = ask(pb.CallRequest(method="has", arguments_json='["x"]'), node)
+    reply = ask(json_request("has", '{"name": "x"}'), node)
     assert (reply.outcome, json.loads(reply.result_json)) == (pb.OUTCOME_OK, True)
-    reply = ask(pb.CallRequest(method="count", level="local"), node)
+    reply = ask(json_request("count", level="local"), node)
     assert (reply.outcome, json.loads(reply.result_json)) == (pb.OUTCOME_OK, 1)
     assert len(node.batches) == 1, "a query must not enter the log"
 
@@ -48,10 +49,10 @@ def test_encoded_bodies_are_passed_on_unchanged() -> None:
 
 
 def test_only_a_declared_error_has_the_outcome_error() -> None:
-    reply = ask(pb.CallRequest(method="add", arguments_json='["taken"]'))
+    reply = ask(json_request("add", '{"name": "taken"}'))
     assert reply.outcome == pb.OUTCOME_ERROR
-    assert json.loads(reply.result_json) == {"error": "Taken", "by": "taken"}
-    reply = ask(pb.CallRequest(method="add", arguments_json='["break"]'))
+    assert json.loads(reply.result_json) == {"type": "Taken", "fields": {"by": "taken"}}
+    reply = ask(json_request("add", '{"name": "break"}'))
     assert reply.outcome == pb.OUTCOME_FAULT
     assert "broke" in reply.reason
 
@@ -88,7 +89,7 @@ def test_every_kind_of_result_has_its_outcome_and_a_sentence(
     node = FakeNode(Log(), "a")
     node.intercept = refuse(result)
     body = Register.add.call.encode("x")
-    request = pb.CallRequest(method="add", arguments_json='["x"]') if named else pb.CallRequest(body=body)
+    request = json_request("add", '{"name": "x"}') if named else pb.CallRequest(body=body)
     reply = ask(request, node)
     assert reply.outcome == outcome
     assert message in reply.reason
@@ -97,7 +98,7 @@ def test_every_kind_of_result_has_its_outcome_and_a_sentence(
 def test_a_read_that_is_refused_did_not_happen() -> None:
     node = FakeNode(Log(), "a")
     node.intercept_read = lambda level: refusal(Kind.FAILED, "cut off")
-    reply = ask(pb.CallRequest(method="count"), node)
+    reply = ask(json_request("count"), node)
     assert reply.outcome == pb.OUTCOME_FAILED
     assert "cut off" in reply.reason
 
@@ -106,13 +107,14 @@ def test_a_read_that_is_refused_did_not_happen() -> None:
     "request_, message",
     [
         (b"\xff\xff", "2 bytes are not a valid CallRequest"),
-        (pb.CallRequest(), "neither a method nor a body"),
-        (pb.CallRequest(method="subtract"), "no method 'subtract'"),
-        (pb.CallRequest(method="add", arguments_json="[1]"), "name"),
-        (pb.CallRequest(method="add", arguments_json="1"), "JSON array"),
-        (pb.CallRequest(method="count", level="eventual"), "write linearizable, lease, own-writes, local,"),
-        (pb.CallRequest(method="count", level="own-writes"), "at-least:INDEX"),
-        (pb.CallRequest(method="count", group=9), "no group 9"),
+        (pb.CallRequest(), "neither `json.method` nor `body`"),
+        (b'\x32\x03add\x3a\x05["x"]', "neither `json.method` nor `body`"),  # the reserved fields
+        (json_request("subtract"), "no method 'subtract'"),
+        (json_request("add", '{"name": 1}'), "name"),
+        (json_request("add", "1"), "JSON object"),
+        (json_request("count", level="eventual"), "write linearizable, lease, own-writes, local,"),
+        (json_request("count", level="own-writes"), "at-least:INDEX"),
+        (json_request("count", group=9), "no group 9"),
         (pb.CallRequest(body=b"x" * 101), "101 bytes are over the limit of 100"),
     ],
 )
@@ -128,16 +130,14 @@ def test_a_waiting_node_refuses_unary_calls() -> None:
     node = FakeNode(Log(), "a")
     node.cluster_id = ClusterId(0)
     with pytest.raises(CallRefused, match="raftlog init") as refused:
-        ask(pb.CallRequest(method="count"), node)
+        ask(json_request("count"), node)
     assert refused.value.code is Code.FAILED_PRECONDITION
 
 
 async def test_a_command_completes_although_its_caller_disconnects() -> None:
     node = FakeNode(Log(), "a")
     service = Service(node, machine=Register)
-    call = asyncio.create_task(
-        service.call(pb.CallRequest(method="add", arguments_json='["x"]').SerializeToString())
-    )
+    call = asyncio.create_task(service.call(json_request("add", '{"name": "x"}').SerializeToString()))
     await asyncio.sleep(0)
     call.cancel()
     with pytest.raises(asyncio.CancelledError):
@@ -151,8 +151,8 @@ def test_a_session_works_through_unary_calls_too() -> None:
     open_one = Command(0, 0, 0, 0, 1, encode_call(Sessions.open, False))
     (opened,) = node.log.apply([open_one])
     session = Sessions.open.call.decode_result(opened.body)
-    request = pb.CallRequest(client_id=session, sequence=1, method="add", arguments_json='["x"]')
-    assert ask(request, node).result_json == ask(request, node).result_json
+    request = pb.CallRequest(client_id=session, sequence=1, body=Register.add.call.encode("x"))
+    assert ask(request, node).body == ask(request, node).body == b"\x01"
     assert node.log.register.applied == ["x"]
 
 
@@ -161,16 +161,12 @@ def test_a_session_works_through_unary_calls_too() -> None:
 )
 def test_json_that_cannot_fit_into_a_call_is_not_parsed(arguments, monkeypatch) -> None:
     monkeypatch.delattr("raftlog.server.services.unary._body")
-    for request in (
-        pb.CallRequest(method="add", arguments_json=arguments),
-        pb.CallRequest(json=pb.JsonCall(method="add", arguments=arguments)),
-    ):
-        with pytest.raises(CallRefused, match="over the limit of 100"):
-            ask(request, limits=ServiceLimits(command_bytes=100))
+    with pytest.raises(CallRefused, match="over the limit of 100"):
+        ask(json_request("add", arguments), limits=ServiceLimits(command_bytes=100))
 
 
 def test_json_may_be_larger_than_its_call() -> None:
-    request = pb.CallRequest(method="add", arguments_json=json.dumps(["\0" * 90]))
+    request = json_request("add", json.dumps({"name": "\0" * 90}))
     assert ask(request, limits=ServiceLimits(command_bytes=100)).outcome == pb.OUTCOME_OK
 
 
