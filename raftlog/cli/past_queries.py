@@ -86,7 +86,10 @@ def _past() -> Past[Any]:
 @click.argument("arguments", metavar="[JSON]", default="")
 @json_option
 def call(query: str, arguments: str) -> None:
-    """Run a QUERY of the state machine's class and print the result as JSON."""
+    """Run a QUERY of the state machine's class and print the result as JSON, with bytes in base64.
+
+    The arguments are an array or an object, whose values are written as for the HTTP routes /v1.
+    """
     past = _past()
     if not issubclass(machine := past.machine_class, Machine):
         raise CommandFailed(f"{machine.name} takes bytes, and has no queries by name: use `python`")

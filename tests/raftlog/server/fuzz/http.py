@@ -133,7 +133,7 @@ class HttpRequests:
     def _call(self) -> Parts:
         values, name = self._values, self._values.pick(*CLASSES)
         method, arguments = values.call(CLASSES[name], as_json=True)
-        path = f"/{values.pick('v1', 'call')}/{values.mostly(method, self._quote(values.text()))}"
+        path = f"/v1/{values.mostly(method, self._quote(values.text()))}"
         body = values.json(values.mostly(arguments, list(arguments.values())))
         return "POST", self._prefix(name) + path, {}, body
 
