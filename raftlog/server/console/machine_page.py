@@ -491,9 +491,9 @@ def _example(schema: Schema, schemas: Schema, depth: int) -> object:
             return [_example(schema.get("items", {}), schemas, depth + 1)]
         case {"type": "object"}:
             fields = schema.get("properties") or {"key": schema.get("additionalProperties") or {}}
-            return {
-                name: _example(part, schemas, depth + 1) for name, part in fields.items() if part is not True
-            }
+            # A form begins with the example, so an optional field such as a TTL would be sent by accident.
+            names = [name for name in schema.get("required") or fields if fields.get(name, True) is not True]
+            return {name: _example(fields[name], schemas, depth + 1) for name in names}
         case _:
             return _EXAMPLES.get(schema.get("type", ""))
 

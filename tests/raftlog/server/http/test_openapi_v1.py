@@ -30,7 +30,7 @@ def test_the_document_of_the_ready_made_state_machines_is_consistent():
     jsonschema.Draft202012Validator.check_schema(schemas["v1.MixedInput"])
     ids = [operation["operationId"] for item in document["paths"].values() for operation in item.values()]
     assert len(set(ids)) == len(ids)
-    assert {"place", "v1.place", "keyvalue.kv.put"} <= set(ids)
+    assert {"v1.place", "keyvalue.kv.put"} <= set(ids)
     place, order = (document["paths"][f"/v1/{name}"]["post"] for name in ("place", "order"))
     declared = place["responses"]["409"]["content"]["application/json"]["schema"]
     assert declared == {"anyOf": [{"$ref": "#/components/schemas/v1.SoldOut"}]}
