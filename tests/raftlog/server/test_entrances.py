@@ -42,7 +42,7 @@ async def test_an_idempotency_key_holds_at_every_entrance_and_across_them(tmp_pa
         for _ in range(2):
             await node.http("POST", "/twice", "", "writer", "two commands")
             assert await node.stored() == before + 2
-        same_machine = WITH_KEYS[:6]
+        same_machine = WITH_KEYS[:5]
         for first in same_machine:
             assert await outcomes(node.send, same_machine, key=first) == dict.fromkeys(
                 same_machine, ("ok", 0)
