@@ -70,8 +70,8 @@ class Given(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fiel
             return cls(problem=f"{call.where} has no parameter {unknown[0]}")
         try:
             if call.durations is not None:
-                _, arguments = call.durations.convert((), dict(arguments), to_milliseconds)
-            values = call.rules.convert_named(arguments)
+                _, arguments = call.durations.convert((), arguments, to_milliseconds)
+            values = call.rules.convert_named(dict(arguments))
             call.reject_unknown_fields(values)
             return cls(
                 {name: codec_of(types[name], ARGUMENTS).encode(value) for name, value in values.items()}
