@@ -16,7 +16,6 @@ from raftlog.checks.formatting import call_text, short_repr
 from raftlog.checks.shard_results import ask, changed_values
 from raftlog.core.ids import Index
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.default_dicts import DefaultDicts, remove_added_keys
 from raftlog.machine.applying.partial_updates import run_with_final_check
 from raftlog.machine.builtin.shard_identity import restrict_lookups
 from raftlog.machine.division import attributes_marked
@@ -32,6 +31,7 @@ from raftlog.machine.split_risks import Risk, is_ready_made, keyed_attributes, v
 from raftlog.machine.state_kinds import access_to
 from raftlog.machine.state_machine import AnswerBeside, AnswerLater, Context, StateMachine
 from raftlog.machine.timer_requests import TimerChange
+from raftlog.past.default_dicts import DefaultDicts, remove_added_keys
 
 _COPIED_BYTES_PER_CALL: Final = 20_000
 """`Copied` attributes with a longer text are compared around only some calls of each method."""

@@ -27,7 +27,6 @@ Encoding calls:
 - `division`, `seal`: how a class's state divides in a split, and the seal that freezes the state meanwhile.
 - `split_risks`: what a split would break.
 - `directory`, `naming`: the state machines of a cluster and their names.
-- `contested_names`: keeps stored classes loadable whose bases collide with a ready-made base.
 
 Running a state machine:
 

@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Self, dataclass_transform
 
 import msgspec
 
-from raftlog.core.versions import ENCODES_MORE_TYPES, KEEPS_VALUES, SENDS_WHOLE
+from raftlog.core.versions import KEEPS_VALUES, SENDS_WHOLE
 from raftlog.machine.invalid_defaults import lenient_decoder
 from raftlog.machine.serialization import (
     MachineRefused,
@@ -108,7 +108,7 @@ class MachineError(Portable, Exception):
         return self._sentence or repr(self)
 
     def __repr__(self) -> str:
-        if _has_message(self):
+        if has_message(self):
             return f"{type(self).__qualname__}({self._given[0][0]!r})"
         pairs = zip(self._fields, sent_values(self), strict=True)
         return f"{type(self).__qualname__}({', '.join(f'{name}={value!r}' for name, value in pairs)})"
@@ -117,24 +117,10 @@ class MachineError(Portable, Exception):
 def sent_values(error: MachineError) -> tuple[object, ...]:
     """Return the values of an error that are sent to the client, in the order of `_fields`."""
     if error._parameters is None:
-        return error.args if _has_message(error) else _attributes(error)
+        return error.args if has_message(error) else field_values(error)
     bound = inspect.Signature(error._parameters).bind(*error._given[0], **error._given[1])
     bound.apply_defaults()
     return tuple(bound.arguments.values())
-
-
-def collide_as_at_level_11(error: MachineError) -> None:
-    """Give an error's fields the effects that they had while their names collided with the exception's own.
-
-    Raises:
-        TypeError: the error could not be created, so the command's result is a fault.
-    """
-    if "values" in vars(error) or "cls" in error._given[1]:
-        raise TypeError(
-            f"{type(error).__name__} can have a field `values` or `cls` only after the cluster's upgrade"
-        )
-    if "args" in vars(error):
-        error.args = tuple(error.args)
 
 
 def _hide_inherited_members(error: type[MachineError]) -> None:
@@ -161,28 +147,26 @@ def _dataclass_fields(error: type[MachineError]) -> tuple[dataclasses.Field[Any]
     return () if error is MachineError else dataclasses.fields(error)  # type: ignore[arg-type]
 
 
-def _attributes(error: MachineError) -> tuple[object, ...]:
+def field_values(error: MachineError) -> tuple[object, ...]:
+    """Return the values of an error's annotated fields."""
     return tuple(getattr(error, name) for name in _field_names(type(error)))
 
 
-def _has_message(error: MachineError) -> bool:
+def has_message(error: MachineError) -> bool:
     """Return whether an error carries a message instead of fields."""
     return "_fields" in vars(error)
 
 
-def encode_error(error: MachineError, level: int, *, is_subclass: bool = False) -> bytes:
+def encode_error(error: MachineError, level: int) -> bytes:
     """Encode the body of an ERROR result: an array of the class name and the field values.
 
     Raises:
         TypeError: the error cannot be encoded at this feature level, so the command's result is a fault.
     """
-    if level < SENDS_WHOLE and _has_message(error):
-        raise TypeError(f"{type(error).__name__} takes no sentence yet")
-    parts = type(error).__name__, *(sent_values(error) if level >= SENDS_WHOLE else _attributes(error))
-    encoder = _encoder_of(type(error))  # type: ignore[arg-type]
-    # 0.3.0 let the subclasses of a declared error have any fields.
-    if encoder is not None and not encoder.is_native and (level >= ENCODES_MORE_TYPES or not is_subclass):
-        return encoder.encode((parts[0], *sent_values(error)), level)
+    parts = type(error).__name__, *sent_values(error)
+    encoder = encoder_of(type(error))  # type: ignore[arg-type]
+    if encoder is not None and not encoder.is_native:
+        return encoder.encode(parts, level)
     if SCALAR_TYPES.issuperset(map(type, parts)):
         return encode_result(parts)
     return (
@@ -193,7 +177,7 @@ def encode_error(error: MachineError, level: int, *, is_subclass: bool = False) 
 
 
 @cache
-def _encoder_of(error: type[MachineError]) -> ResultEncoder | None:
+def encoder_of(error: type[MachineError]) -> ResultEncoder | None:
     """Return the encoder for an error's name and values, or None if their types are not supported."""
     try:
         return ResultEncoder(GenericAlias(tuple, (str, *(kind for _, kind, _ in sent_fields(error)))))

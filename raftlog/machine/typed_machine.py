@@ -16,10 +16,9 @@ from typing import Any, ClassVar, Final, get_args, get_origin
 import msgspec
 
 from raftlog.core.entry import Command
-from raftlog.core.versions import FILLS_DEFAULTS, KEEPS_VALUES, LEVEL, LIMITS_RESULTS
+from raftlog.core.versions import ENCODES_MORE_TYPES, FILLS_DEFAULTS, KEEPS_VALUES, LEVEL, LIMITS_RESULTS
 from raftlog.machine import inheritance
-from raftlog.machine.contested_names import resolve_contested_names
-from raftlog.machine.errors import MachineError, collide_as_at_level_11, encode_error, is_declared
+from raftlog.machine.errors import MachineError, encode_error, is_declared
 from raftlog.machine.event import AnyEvent
 from raftlog.machine.method import Call, CommandMethod, Method, as_transaction, calls_decoder
 from raftlog.machine.result import MAX_RESULT_BYTES, Kind, Result, check_result_size, refusal
@@ -35,6 +34,8 @@ from raftlog.machine.value_encoders import max_result_level
 from raftlog.machine.values.ordered_sets import order_attributes
 from raftlog.machine.values.type_tree import UnknownZone, is_table, without_table_alias
 from raftlog.machine.values.validation import InvalidValue
+from raftlog.past.contested_names import resolve_contested_names
+from raftlog.past.declared_errors import collide_as_at_level_11, encode_early_error
 from raftlog.util.annotations import hints_of
 
 NO_MATCHING_METHOD = refusal(Kind.BAD_COMMAND, "no such method, or arguments that do not fit it")
@@ -587,9 +588,9 @@ def _declared_error(row: Call, error: MachineError, level: int, max_level: int) 
         raise error
     if level < KEEPS_VALUES:
         collide_as_at_level_11(error)
-    return Result(
-        Kind.ERROR, encode_error(error, min(level, max_level), is_subclass=type(error) not in row.errors)
-    )
+    if level < ENCODES_MORE_TYPES:
+        return Result(Kind.ERROR, encode_early_error(error, level, is_subclass=type(error) not in row.errors))
+    return Result(Kind.ERROR, encode_error(error, min(level, max_level)))
 
 
 def _split_or_empty(body: bytes) -> list[object]:

@@ -1,1 +1,24 @@
-"""What only the data of earlier releases needs."""
+"""What only the data of earlier releases needs. Logs must replay with the same results, so never fix a rule here.
+
+Today's code enters this package by guarded calls. A lazy import must be resolved before commands run, because an import
+can fail on one replica only. This file must import nothing.
+
+State machines in Python:
+
+- `mistyped_fields`, `state_search`: at level 11, undo a partial update that leaves a mistyped value in the state.
+- `stray_values`: mistyped values that a command has spread to other places.
+- `error_handlers`: whether the running line is under a handler of TypeError.
+- `default_dicts`: removes the keys that a query adds by reading a `defaultdict`, where no write barrier does.
+- `declared_errors`: the encodings and the name collisions of declared errors.
+- `level10`: when a long call forgets the rows of a table. `__init__` runs under these rules at every level.
+- `former_code`: the identity by which the logs of release 0.5.0 name a class.
+- `contested_names`: keeps stored classes loadable whose bases collide with a ready-made base.
+- `stored_imports`: resolves the former module paths and names that stored sources import.
+
+SQL:
+
+- `copy_tracker`: tells the drop of a rebuild from a plain drop, at levels 9 to 11. `table_copies` and
+  `legacy_table_copies` have its rules.
+- `drop_losses`: warns of the rows that the actions of a drop have removed.
+- `legacy_classifier`: classifies statements without SQLite's tokens. Migrations use these rules at every level.
+"""

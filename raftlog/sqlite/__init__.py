@@ -15,8 +15,7 @@
 - `replacements`: finds the tables that a drop and a rename replace. `table_drops` keeps the rows that refer to them,
   by means of `hidden_keys`, and `broken_references` checks those rows.
 - `replacing_writes`: keeps `or replace` from running actions and triggers. `write_effects` finds what it can reach.
-- `table_copies`, `legacy_table_copies`, `drop_losses`: replay the drops of feature levels 9 to 11.
-- `tokenizer`, `classifier`: split SQL text and classify statements. `legacy_classifier`: the rules of old logs.
+- `tokenizer`, `classifier`: split SQL text and classify statements.
 - `scripts`: splits scripts into commands. `sql_text`: rewrites statements and expressions.
 - `errors`: the exceptions of this package. `requirements`: rejects an SQLite library that is too old.
 """

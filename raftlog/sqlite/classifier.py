@@ -1,6 +1,6 @@
 """`SqlStatement`: classifies an SQL statement by its tokens.
 
-Commands depend on the classification, so a change needs a feature level. `legacy_classifier` has the earlier rules.
+Commands depend on the classification, so a change needs a feature level. `raftlog.past` has the earlier rules.
 """
 
 from collections.abc import Callable, Iterator, Sequence

@@ -16,6 +16,7 @@ from raftlog.core.versions import (
 from raftlog.machine.applying.faults import CallInterrupted
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.database_file import FILE_FAILURES
+from raftlog.past.legacy_classifier import LegacyStatement
 from raftlog.sqlite.activity import Activity
 from raftlog.sqlite.authorizer import (
     SAME_ON_ALL_BUILDS_LEVEL,
@@ -26,7 +27,6 @@ from raftlog.sqlite.classifier import SqlStatement
 from raftlog.sqlite.command_limits import CommandLimits
 from raftlog.sqlite.deterministic_functions import DeterministicFunctions
 from raftlog.sqlite.errors import NeedsOwnTransaction, NeedsThread, NotReplicable, TooManySteps, TooMuchGrowth
-from raftlog.sqlite.legacy_classifier import LegacyStatement
 from raftlog.sqlite.orm_functions import OrmFunctions
 from raftlog.sqlite.row_ids import MAX_ROWID
 from raftlog.sqlite.slow_statements import SlowStatements

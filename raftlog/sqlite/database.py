@@ -376,7 +376,7 @@ class Database:
         If the copy can take the table's place, the references to the table stay broken until a later command renames
         the copy. Otherwise the command fails with advice. A command with foreign keys on must end with `undo_cascades`.
         """
-        self._foreign_keys.watch_for_copies()
+        self._foreign_keys.copies.watch()
 
     def undo_cascades(self) -> None:
         """Restart this command with foreign keys suspended if it has dropped a table whose copy remains."""
@@ -385,7 +385,7 @@ class Database:
     @property
     def rebuild_advice(self) -> str:
         """The error message for the current command, should it fail after `undo_cascades` has restarted it."""
-        return self._foreign_keys.rebuild_advice
+        return self._foreign_keys.copies.rebuild_advice
 
     # -- commands, queries and dry runs
 
@@ -828,7 +828,7 @@ class Database:
     def view(self) -> DatabaseView:
         """Capture the current state for a snapshot, which another thread may then read."""
         # Both are empty below feature level 9, whose releases read only format 1.
-        commits, fills = self.recent_commits, sorted(self._foreign_keys.fills)
+        commits, fills = self.recent_commits, sorted(self._foreign_keys.copies.fills)
         fields = [2, self.time, commits.encode(), fills] if commits or fills else [1, self.time]
         if self.default_key_mode:
             fields = [3, self.time, commits.encode(), fills, self.default_key_mode]
@@ -868,7 +868,7 @@ class Database:
                 fill_file(file, pieces)
                 self._open(file, restored=True)
         self.time, self.recent_commits = prefix.time, commits
-        self._foreign_keys.fills = set(prefix.fills)
+        self._foreign_keys.copies.fills = set(prefix.fills)
         self._foreign_keys.default_mode = prefix.default_key_mode
 
     def close(self) -> None:

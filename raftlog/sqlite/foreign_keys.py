@@ -13,28 +13,27 @@ From feature level 10 on, a command has a *mode*, which is what its caller said 
 No mode lets the drop of a table that a rename replaces run actions.
 
 Logs below level 12 replay with the actions of `replace` and of drops. There, a drop without a mode first looks for a
-copy of its table (`table_copies`), and actions cause a warning (`drop_losses`).
+copy of its table (`raftlog.past.copy_tracker`), and actions cause a warning (`raftlog.past.drop_losses`).
 """
 
 import logging
 import sqlite3
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final, TypeVar
 from weakref import WeakKeyDictionary
 
-from raftlog.core.versions import FINDS_TABLE_COPIES, GUARDS_SQL_ROWS, KEEPS_REBUILT_TABLES, OBEYS_KEY_PRAGMAS
-from raftlog.sqlite import legacy_table_copies
+from raftlog.core.versions import GUARDS_SQL_ROWS, KEEPS_REBUILT_TABLES, OBEYS_KEY_PRAGMAS
+from raftlog.past.copy_tracker import CopyTracker
+from raftlog.past.drop_losses import DropLosses
 from raftlog.sqlite.activity import Trial
 from raftlog.sqlite.authorizer import QUERY_WRITES
 from raftlog.sqlite.broken_references import BrokenReferences, broken_references, newly_broken
 from raftlog.sqlite.classifier import SqlStatement
 from raftlog.sqlite.connection import RuledConnection
-from raftlog.sqlite.drop_losses import DropLosses
 from raftlog.sqlite.errors import NeedsOwnTransaction, NotReplicable
 from raftlog.sqlite.schema import Schema
 from raftlog.sqlite.scripts import ForeignKeyPragmas, foreign_key_pragmas, key_mode, key_modes
-from raftlog.sqlite.table_copies import TableCopy, advice_for, find_copy
 from raftlog.sqlite.table_drops import DropId, TableDrops
 from raftlog.sqlite.tokenizer import folded
 
@@ -69,13 +68,7 @@ class ForeignKeys:
         """Whether the current command runs with foreign keys off."""
         self._may_cascade = self._cascades = False
         """Whether the present command may fall back to foreign key actions, and whether it has (`allow_cascade`)."""
-        self._copies: dict[str, TableCopy] | None = None
-        """The copies of the tables that the current command has dropped; None without `watch_for_copies`."""
-        self.fills = set[tuple[str, str]]()
-        """Replicated state: each table or view that has rows from another, perhaps indirectly, with that source."""
-        self._new_fills = set[tuple[str, str]]()
-        self.rebuild_advice = ""
-        """The error message for the current command, should it fail after `undo_cascades` has restarted it."""
+        self.copies: Final = CopyTracker(connection, schema)
         self._broken_before: BrokenReferences | None = None
         """The references that were broken before the current command; None until they are needed."""
         self.default_mode = ""
@@ -139,15 +132,16 @@ class ForeignKeys:
         self.replaced_drops.clear()
 
     def end_command(self) -> None:
-        self._cascades, self._copies, self.rebuild_advice = False, None, ""
+        self._cascades = False
+        self.copies.end_command()
 
     def begin_attempt(self) -> None:
         """Forget what an earlier run of this command, or an earlier command, has recorded."""
-        self._copies = self._new_default = self._drops = self.statement_mode = None
+        self._new_default = self._drops = self.statement_mode = None
         self.mode, self._is_declared, self._may_suspend = "", False, False
         self.kept_parents.clear()
         self._script_modes.clear()
-        self._new_fills.clear()
+        self.copies.begin_attempt()
         self._replaced.clear()
         self._warnings.clear()
 
@@ -157,9 +151,7 @@ class ForeignKeys:
             self.default_mode = self._new_default
         for warning in self.pop_warnings():
             _log.warning("%s", warning)
-        if self._new_fills or (self.fills and self._rules.changes_schema):
-            names = self._schema.table_and_view_names()
-            self.fills = {fill for fill in self.fills | self._new_fills if names.issuperset(fill)}
+        self.copies.keep_changes()
 
     def resume(self) -> None:
         """Turn suspended foreign keys on after a transaction. They stay on if the command restarts to cascade."""
@@ -177,7 +169,7 @@ class ForeignKeys:
         """Record from where a statement fills a table, or prepare for its drop. Pass a result on to `after_drop`."""
         if self._rules.is_query or self._activity.trial is not None:
             return None
-        finds_copies = self._finds_copies and not self._activity.is_migrating
+        finds_copies = self.copies.is_active and not self._activity.is_migrating
         if not (finds_copies or self._has_modes):
             return None
         statement = self._connection.classifier().of(sql)
@@ -185,10 +177,10 @@ class ForeignKeys:
             self.statement_mode = self._script_modes.get(sql)
         if not self._guards_rows and statement.fill is not None:
             if finds_copies:
-                self._record_fill(*statement.fill)
+                self.copies.record_fill(*statement.fill)
         elif statement.new_table_name:
             if finds_copies:
-                self._record_rename(statement.table, statement.new_table_name)
+                self.copies.record_rename(statement.table, statement.new_table_name)
             if self.mode == "off":
                 self._replaced |= {statement.table.lower(), statement.new_table_name.lower()}
         elif statement.verb == "drop":
@@ -356,18 +348,13 @@ class ForeignKeys:
             and not pragmas.off
             and bool(pragmas.dropped & self._schema.referenced_tables())
         )
-        self.watch_for_copies()
+        self.copies.watch()
         return self._cascades
-
-    def watch_for_copies(self) -> None:
-        """Treat this command's drop of a table that has a copy as one step of a rebuild, from feature level 9 on."""
-        if self._finds_copies:
-            self._copies = {}
 
     def undo_cascades(self) -> None:
         """Restart this command with foreign keys suspended if it has dropped a table whose copy remains."""
-        if self._copies and (copies := self._remaining_copies()):
-            self.rebuild_advice = self._advice_for(copies)
+        if copies := self.copies.remaining():
+            self.copies.rebuild_advice = self.copies.advice(copies)
             self.suspend()
 
     def check_references(self, unchanged: set[str]) -> None:
@@ -380,7 +367,7 @@ class ForeignKeys:
         """
         if self.mode == "unchecked":
             return
-        copies = self._remaining_copies()
+        copies = self.copies.remaining()
         succeeded = self._replaced | {table for table, copy in copies.items() if copy.is_successor}
         kept = self.kept_tables
         if self._drops is not None:
@@ -400,7 +387,7 @@ class ForeignKeys:
             raise self._connection.explained(error) from error
         if reason := self._newly_broken(after):
             if copies:
-                reason += f"; {self._advice_for(copies)}"
+                reason += f"; {self.copies.advice(copies)}"
             elif self._may_cascade and self.are_suspended and not self.mode:
                 self._cascades = True
                 raise NeedsOwnTransaction
@@ -422,10 +409,6 @@ class ForeignKeys:
     @property
     def _guards_rows(self) -> bool:
         return self._connection.agreed_level >= GUARDS_SQL_ROWS
-
-    @property
-    def _finds_copies(self) -> bool:
-        return FINDS_TABLE_COPIES <= self._rules.context.level < GUARDS_SQL_ROWS
 
     @property
     def _inherited_mode(self) -> str:
@@ -507,14 +490,8 @@ class ForeignKeys:
         drops = self._table_drops()
         if drops and drops.is_replaced(SqlStatement.of(sql)):
             return None
-        if finds_copies and self._copies is not None:
-            self._activity.require_own_transaction()
-            self._connection.raise_limits(migration=True)
-            self._rules.begin_statement(sql)
-            filled = {name for name, source in self.fills | self._new_fills if source == table}
-            find = find_copy if self._has_modes else legacy_table_copies.find_copy
-            if copy := find(self._connection.execute_anew, table, filled, self._rules.shadow_tables):
-                self._copies[table] = copy
+        if finds_copies:
+            self.copies.before_drop(table, sql)
         return (
             DropLosses(self._connection, table) if is_parent and not (self.are_suspended or drops) else None
         )
@@ -526,9 +503,6 @@ class ForeignKeys:
         return min(
             {reference.parent.lower() for reference in broken} & self._drops.dropped_tables(), default=""
         )
-
-    def _advice_for(self, copies: Mapping[str, TableCopy]) -> str:
-        return advice_for(copies) if self._has_modes else legacy_table_copies.advice_for(copies)
 
     def _broken_references(self, unchanged: Collection[str]) -> BrokenReferences:
         # Below level 10, a key that is not UTF-8 has faulted its command, and a replay must reproduce that.
@@ -551,28 +525,5 @@ class ForeignKeys:
             }
         return newly_broken(before, after)
 
-    def _record_fill(self, target: str, sources: frozenset[str]) -> None:
-        if not target.startswith("raftlog_"):
-            indirect = {source for name, source in self.fills | self._new_fills if name in sources}
-            self._new_fills.update((target, source) for source in sources | indirect)
-
-    def _record_rename(self, old: str, new: str) -> None:
-        self._new_fills |= {
-            (new if name == old else name, new if source == old else source)
-            for name, source in self.fills | self._new_fills
-            if old in (name, source)
-        }
-
     def _scan(self, statements: Iterable[str]) -> ForeignKeyPragmas:
         return foreign_key_pragmas(statements, self._connection.classifier())
-
-    def _remaining_copies(self) -> dict[str, TableCopy]:
-        """Return the copies that still exist, of the dropped tables that were not created again."""
-        if not self._copies:
-            return {}
-        tables = self._schema.table_names()
-        return {
-            table: copy
-            for table, copy in self._copies.items()
-            if table not in tables and copy.name.lower() in tables
-        }

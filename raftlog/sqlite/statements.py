@@ -16,11 +16,11 @@ from typing import Any, Final, Protocol, Self, TypeVar
 from raftlog.core.ids import Micros
 from raftlog.core.versions import IGNORES_STATEMENT_CACHE, SETS_SQL_HEADER, SQL_TRANSACTION_OPTIONS
 from raftlog.machine.state_machine import Context
+from raftlog.past.drop_losses import DropLosses
 from raftlog.sqlite import sql_text
 from raftlog.sqlite.authorizer import STEPS_PER_CHECK
 from raftlog.sqlite.classifier import SqlStatement
 from raftlog.sqlite.connection import RuledConnection
-from raftlog.sqlite.drop_losses import DropLosses
 from raftlog.sqlite.errors import NotReplicable, TooManySteps
 from raftlog.sqlite.foreign_keys import ForeignKeys
 from raftlog.sqlite.replacing_writes import ReplacePlan, ReplacingWrites

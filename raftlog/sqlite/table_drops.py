@@ -17,10 +17,10 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 from raftlog.core.versions import GUARDS_SQL_ROWS
+from raftlog.past.drop_losses import DropLosses
 from raftlog.sqlite.broken_references import broken_references, newly_broken
 from raftlog.sqlite.classifier import SqlStatement
 from raftlog.sqlite.connection import RuledConnection
-from raftlog.sqlite.drop_losses import DropLosses
 from raftlog.sqlite.hidden_keys import hidden_keys
 from raftlog.sqlite.replacements import REPLACED_LATER, mark_of, replacements
 from raftlog.sqlite.schema import Schema

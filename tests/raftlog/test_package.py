@@ -35,7 +35,7 @@ def modules_after(statement: str) -> set[str]:
         ),
         (
             "import raftlog.cli.commands.serve, raftlog.server.http_listener",
-            "rich aiohttp cryptography raftlog.client.client",
+            "rich aiohttp cryptography raftlog.client.client raftlog.past.mistyped_fields",
         ),
         ("import raftlog.cli.commands.cluster", "raftlog.node.replica raftlog.client.client"),
         ("from raftlog.cli import app; app.run(['--help'])", "asyncio msgspec raftlog.machine statemachines"),

@@ -29,7 +29,10 @@ PROJECT_FILES = {
     "raftlog/machine/atomic.py": "",
     "raftlog/machine/saving/__init__.py": "",
     "raftlog/machine/saving/strategy.py": "",
-    "raftlog/core/__init__.py": "",
+    "raftlog/past/__init__.py": "",
+    "raftlog/past/levels.py": "",
+    "raftlog/past/state_search.py": "import raftlog.machine",
+    "raftlog/core/__init__.py": "import raftlog.past.levels",
     "raftlog/core/raft.py": "import raftlog.core.state.log, raftlog.core.roles.leader, raftlog.core.roles.follower",
     "raftlog/core/roles/__init__.py": "",
     "raftlog/core/roles/follower.py": "import raftlog.core.roles.role",
@@ -98,6 +101,12 @@ BREACHES = [
         "raftlog.core.entry -> raftlog.core.state.log (l.2)",
     ),
     ("raftlog/admin.py", "import raftlog.machine.atomic", "raftlog.admin -> raftlog.machine.atomic (l.2)"),
+    (
+        "raftlog/machine/saving/strategy.py",
+        "import raftlog.past.state_search",
+        "saving.strategy -> raftlog.past.state_search (l.2)",
+    ),
+    ("raftlog/past/state_search.py", "import raftlog.cli", "raftlog.past.state_search -> raftlog.cli (l.2)"),
     ("raftlog/core/sundries.py", "", "not listed as layers:\n\n- raftlog.core.sundries"),
 ]
 """A line that is added to a file, and the linter's expected message."""

@@ -14,11 +14,4 @@
 - `live_rows`: rewrites a snapshot without the files of its tables, for backups and archives.
 - `state_parts`, `state_digests`: hash the state, so that replicas can compare it.
 - `class_check`: rejects a class whose state a restart would lose, and warns of other mistakes.
-
-These modules serve only the replay of feature levels below `COMMANDS_ARE_ATOMIC`, which have no write barrier:
-
-- `mistyped_fields`, `state_search`: undo a partial update if a command leaves its mistyped value in the state.
-- `stray_values`: mistyped values that a command has spread to other places.
-- `error_handlers`: whether the running line is under a handler of TypeError.
-- `default_dicts`: removes the keys that a query adds by reading a `defaultdict`.
 """

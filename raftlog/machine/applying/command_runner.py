@@ -21,7 +21,6 @@ from raftlog.core.versions import (
     TIMERS_WAIT_FOR_SPACE,
 )
 from raftlog.machine.applying.class_versions import ClassVersions
-from raftlog.machine.applying.default_dicts import DefaultDicts
 from raftlog.machine.applying.faults import (
     FaultReport,
     NewerCommandVersion,
@@ -31,7 +30,6 @@ from raftlog.machine.applying.faults import (
     needs_state_digest,
     stops_applying,
 )
-from raftlog.machine.applying.mistyped_fields import MistypedFields
 from raftlog.machine.builtin.idempotency import FIRST_KEY_ID
 from raftlog.machine.builtin.sessions import NOT_RUN, Session, Sessions
 from raftlog.machine.builtin.tables import TABLES, Tables, runs_under_seal
@@ -67,6 +65,8 @@ from raftlog.machine.timer_requests import KeptTimerChange, TimerChange, stored_
 from raftlog.machine.typed_machine import NO_MATCHING_METHOD
 from raftlog.machine.undo import Undo
 from raftlog.machine.value_encoders import max_result_level
+from raftlog.past.default_dicts import DefaultDicts
+lazy from raftlog.past.mistyped_fields import MistypedFields
 
 R = TypeVar("R")
 

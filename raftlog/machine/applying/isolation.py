@@ -19,13 +19,13 @@ from typing import Any, TypeVar
 import msgspec
 
 from raftlog.core.versions import CHECKS_UPDATES, LIMITS_CACHES
-from raftlog.machine.applying.mistyped_fields import MistypedFields
 from raftlog.machine.applying.partial_updates import partial_updates_of
 from raftlog.machine.applying.state_classes import state_classes, with_bases
 from raftlog.machine.code.fingerprint import global_values, mentions, thread_locals
 from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.values.cache_costs import CacheCosts
 from raftlog.machine.values.caches import StateCaches
+lazy from raftlog.past.mistyped_fields import MistypedFields
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -108,7 +108,7 @@ class Isolation:
         self._caches = StateCaches(with_bases(state_classes(unwrapped_class(machine))), cache_costs) or None
         self.has_caches = self._caches is not None
         self._updates = partial_updates_of(unwrapped_class(machine))
-        self.mistyped = None if self._updates is None else MistypedFields()
+        self.mistyped = None if self._updates is None else MistypedFields(self._updates.modules)
         """Judges the state after each command. None for a class without partial updates."""
         self.decimal_settings = DecimalSettings.of(machine.__module__)
         self._decimal_context = self.decimal_settings.context()

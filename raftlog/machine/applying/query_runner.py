@@ -9,7 +9,6 @@ from raftlog.core.ids import Index, Micros
 from raftlog.core.versions import SANDBOXES_COMMANDS
 from raftlog.machine.applying.command_checks import CommandChecks
 from raftlog.machine.applying.command_runner import FAULT, NO_MACHINE, CommandRunner
-from raftlog.machine.applying.default_dicts import remove_added_keys
 from raftlog.machine.applying.faults import FaultReport, QueryCancelled
 from raftlog.machine.applying.isolation import Isolation
 from raftlog.machine.protocols import LogClock
@@ -18,6 +17,7 @@ from raftlog.machine.sandbox.queries import QueryScope, in_query_scope
 from raftlog.machine.state_kinds import unwrapped_machine
 from raftlog.machine.state_machine import AnswerBeside, AnswerLater
 from raftlog.machine.tracking.state import tracked_state
+from raftlog.past.default_dicts import remove_added_keys
 
 R = TypeVar("R")
 _BAD_COMMAND = Kind.BAD_COMMAND

@@ -10,7 +10,7 @@ feature levels 10 and 11.
 - `conversion`: converts stored rows to other types, and between tables and dicts.
 - `store`: the tables of one instance, and the beginning and end of its calls.
 - `transaction`: the rows that one call has fetched or assigned.
-- `sweeping`, `level10`: when a long call forgets rows, now and in old logs.
+- `sweeping`: when a long call forgets rows.
 - `savepoints`: rolls back the rows that a block within a call has changed.
 - `access`: reads, measures, divides and releases a state between calls.
 - `read_tracker`: which rows a watched query has read.

@@ -9,7 +9,6 @@ from typing import Any, Final, NoReturn, TypeVar, cast
 
 from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL, STORES_WHOLE_ROWS
 from raftlog.machine.atomic.key_codec import KeyCodec
-from raftlog.machine.atomic.level10 import Level10Transaction
 from raftlog.machine.atomic.record_file import TableFiles
 from raftlog.machine.atomic.rows import Rows, RowsView, Totals
 from raftlog.machine.atomic.sweeping import LosslessTransaction, SweepingTransaction
@@ -22,6 +21,7 @@ from raftlog.machine.tracking.state import tracked_state
 from raftlog.machine.tracking.undo_log import running
 from raftlog.machine.values.object_fields import SCALAR_TYPES
 from raftlog.machine.values.ordered_sets import order_attributes
+from raftlog.past.level10 import Level10Transaction
 
 R = TypeVar("R")
 _QUERY: Final = Mode.QUERY

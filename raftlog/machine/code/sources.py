@@ -35,6 +35,7 @@ from raftlog.core.deployment import Code
 from raftlog.machine.code import bytecode
 from raftlog.machine.code.file_hashes import READ_ERRORS, files_below, hash_of_file, resource_at
 from raftlog.util.version import __version__
+lazy from raftlog.past.former_code import former_code
 
 BUNDLED = ("raftlog", "statemachines", "jepsen_like")
 """The packages that come with a release. They never count as the user's code, not even in a checkout."""
@@ -148,14 +149,14 @@ class Sources:
             return
         defining = [base.__module__ for base in machine.__mro__ if not is_foreign(base.__module__)]
         self.modules = find_sources(defining) if modules is None else modules
-        self.code = _identify(spec, self.modules, defining)
+        self.code = identify(spec, self.modules, defining)
         if not self.modules:
             self.code = msgspec.structs.replace(self.code, id=UNIDENTIFIED)
-        if (former := _former_code(spec, self.modules, defining)) != self.code:
+        if (former := former_code(spec, self.modules, defining)) != self.code:
             self.code = msgspec.structs.replace(self.code, former=former)
 
 
-def _identify(spec: str, modules: Sequence[Source], defining: Iterable[str]) -> Code:
+def identify(spec: str, modules: Sequence[Source], defining: Iterable[str]) -> Code:
     """Return the identity of a class. `defining` names the modules that define the class and its bases."""
     whole = set(defining) - {"__main__"}  # a script also holds the settings of its node
     logic = ((each.name, each.text if each.name in whole else each.definitions) for each in modules)
@@ -165,28 +166,6 @@ def _identify(spec: str, modules: Sequence[Source], defining: Iterable[str]) -> 
         digest_of([(spec, ""), *(pair for pair in logic if pair[1])]).intdigest(),
         tuple((each.name, xxhash.xxh32_intdigest(_encode(each.text))) for each in modules),
     )
-
-
-def _former_code(spec: str, modules: Sequence[Source], defining: Sequence[str]) -> Code:
-    """Return the identity that release 0.5.0 computes. It read only `.py` files, and skipped modules by name."""
-    module = spec.partition(":")[0]
-    if module.partition(".")[0] in BUNDLED:
-        return Code(spec)
-    visible = [each for each in modules if each.form is Form.FILE and not _has_foreign_name(each.name)]
-    if len(visible) == len(modules) and not _has_foreign_name(module):
-        return _identify(spec, modules, defining)
-    unseen = {each.name: each for each in visible}
-    waiting = [] if _has_foreign_name(module) else list(defining)
-    seen = set[str]()
-    while waiting:
-        if (name := waiting.pop()) and name not in seen:
-            seen.add(name)
-            waiting.append(name.rpartition(".")[0])
-            if (source := unseen.pop(name, None)) is not None:
-                waiting += source.imports
-                if source.imports_dynamically:
-                    waiting += [each for each in unseen if each.partition(".")[0] == name.partition(".")[0]]
-    return _identify(spec, [each for each in visible if each.name in seen], defining)
 
 
 _of_class = WeakKeyDictionary[type, Sources]()
@@ -275,7 +254,7 @@ def _source_of(name: str, specs: dict[str, ModuleSpec | None]) -> Source | None:
 def is_foreign(name: str) -> bool:
     """Return whether a module belongs to Python or to raftlog, and does not merely have such a name."""
     top = name.partition(".")[0]
-    if not _has_foreign_name(name):
+    if not has_foreign_name(name):
         return False
     if top == "raftlog" or top in sys.builtin_module_names:
         return True
@@ -295,7 +274,8 @@ def is_foreign(name: str) -> bool:
     return folder == Path(__file__).parents[3] or (folder / "raftlog" / "__init__.py").exists()
 
 
-def _has_foreign_name(name: str) -> bool:
+def has_foreign_name(name: str) -> bool:
+    """Return whether a module is named like a module of Python or of raftlog."""
     top = name.partition(".")[0]
     return top in BUNDLED or (top in sys.stdlib_module_names and top != "__main__")
 

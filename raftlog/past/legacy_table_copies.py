@@ -7,8 +7,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import cache, partial
 from itertools import product
 
-from raftlog.sqlite.sql_text import quoted
-from raftlog.sqlite.table_copies import (
+from raftlog.past.table_copies import (
     INTERNAL,
     SAMPLE_BYTES,
     SAMPLE_ROWS,
@@ -30,6 +29,7 @@ from raftlog.sqlite.table_copies import (
     rows_agree,
     share_most_columns,
 )
+from raftlog.sqlite.sql_text import quoted
 
 _DISTINCTIVE_COLUMNS = 3
 _DISTINCTIVE_ROWS = 10

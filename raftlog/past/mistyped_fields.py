@@ -6,29 +6,40 @@ places to which the command has spread such a value.
 """
 
 import copy
+import os
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from datetime import date
+from enum import Enum
+from functools import cache, wraps
+from types import FrameType
 from typing import Any, Final, NamedTuple, TypeVar, cast
+from uuid import UUID
 
 import msgspec
 
 from raftlog.core.entry import Command
 from raftlog.core.versions import JUDGES_FINAL_STATE
 from raftlog.machine.applying.faults import stops_applying
-from raftlog.machine.applying.state_classes import ClassFields
-from raftlog.machine.applying.state_search import StateSearch
-from raftlog.machine.applying.stray_values import StrayValues
+from raftlog.machine.applying.partial_updates import method_caller, running_updates
+from raftlog.machine.applying.state_classes import MISSING, ClassFields
 from raftlog.machine.result import Result
 from raftlog.machine.rollback import copy_rollback_mark
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_kinds import is_atomic, unwrapped_machine
 from raftlog.machine.state_machine import Context, StateMachine
+from raftlog.machine.values.models import is_model
 from raftlog.machine.values.object_fields import set_field
+from raftlog.past.error_handlers import ErrorHandlers
+from raftlog.past.state_search import StateSearch
+from raftlog.past.stray_values import StrayValues
 
 R = TypeVar("R")
 
 _SWEEP_INTERVAL: Final = 1000
 """The min number of updates after which a running command forgets the objects that no longer matter."""
+_LIBRARIES: Final = ("raftlog.", "pydantic.", "copy.")
+"""The modules whose frames may lie between a wrapper and the user's line."""
 
 
 class Update(NamedTuple):
@@ -54,7 +65,10 @@ class MistypedFields:
     Invariant: reference counts only spare a search that would find nothing. So no result depends on garbage collection.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, modules: Mapping[str, str]) -> None:
+        """`modules` has the source of each module of the state machine's class."""
+        self._modules = modules
+        self._handlers = ErrorHandlers(modules)
         self.running: type[StateMachine] | None = None
         """The class whose command or migration is running. Only then may updates be added."""
         self._machine: StateMachine | type[StateMachine] | None = None
@@ -112,13 +126,75 @@ class MistypedFields:
 
         self.run(machine, apply_each)
 
-    def sample_state(self, keys: Callable[[], Sequence[object]]) -> None:
+    def postpone(
+        self,
+        fields: ClassFields,
+        value: object,
+        name: str,
+        original: object,
+        before: dict[str, Any],
+        newly_set: Iterable[str],
+    ) -> bool:
+        """Leave a mistyped field of `value` to the end of the command. Return False if its line must raise instead.
+
+        `before` has the attributes of `original` that the update has replaced.
+        """
+        cls: type = type(value)
+        if self.running is None or (line := self._line_of_update()) is None:
+            return False
+        if before.setdefault(name, MISSING) is MISSING and name in fields.types:
+            if name not in fields.defaults and not is_model(cls):
+                return False  # nothing could take the value's place
+            before[name] = fields.defaults.get(name)
+        _wrap_copying(cls)
+        self._sample_state(self._likely_keys)
+        update = Update(line, before, frozenset(newly_set))
+        self._add(value, fields, name, self._without_mistyped(original, update))
+        return True
+
+    @staticmethod
+    def undo_of_copy(
+        fields: ClassFields, value: object, name: str, original: object
+    ) -> tuple[dict[str, Any], set[str]]:
+        """Return the `before` and `newly_set` of a new object, which is a copy unless `original` is None."""
+        # Undoing restores all attributes, because a hook may have derived others from the mistyped value.
+        restored = [name] if original is None else [*fields.types, *getattr(value, "__dict__", ())]
+        before = {each: fields.read(original, each) for each in restored}
+        return before, before.keys() & _fields_set(value) - _fields_set(original)
+
+    def add_copy(self, original: object, copied: R) -> R:
+        """Record that a copy has the mistyped values of its original, if there are any. Return the copy."""
+        if (watched := self.objects.get(id(original))) is not None and type(copied) is type(original):
+            for name, update in watched.updates.items():
+                self._add(copied, watched.fields, name, update)
+        return copied
+
+    def _line_of_update(self) -> str | None:
+        """Return the user's running line, or None if the command is prepared to catch a TypeError from that line."""
+        line = ""
+        for frame in _user_frames():
+            if self._handlers.may_catch(frame):
+                return None
+            line = line or f"{os.path.basename(frame.f_code.co_filename)} line {frame.f_lineno}"
+        return line
+
+    def _likely_keys(self) -> list[object]:
+        """Return the values of the command's variables that may be the keys of the entries that it changes."""
+        return [
+            value
+            for frame in _user_frames()
+            if frame.f_globals.get("__name__") in self._modules
+            for value in frame.f_locals.values()
+            if isinstance(value, str | int | bytes | UUID | Enum | date)
+        ]
+
+    def _sample_state(self, keys: Callable[[], Sequence[object]]) -> None:
         """Sample the state before the command's first mistyped value can spread."""
         machine = self._machine
         if self._strays is None and isinstance(machine, StateMachine) and not is_atomic(type(machine)):
             self._strays = StrayValues(unwrapped_machine(machine), keys())
 
-    def add(self, value: object, fields: ClassFields, name: str, update: Update) -> None:
+    def _add(self, value: object, fields: ClassFields, name: str, update: Update) -> None:
         """Record that an update has put a mistyped value into a field of an object."""
         self._until_sweep -= 1
         if not self._until_sweep:
@@ -128,14 +204,7 @@ class MistypedFields:
         self._classes.add(type(value))
         self.objects.setdefault(id(value), _Watched(value, fields, {})).updates[name] = update
 
-    def add_copy(self, original: object, copied: R) -> R:
-        """Record that a copy has the mistyped values of its original, if there are any. Return the copy."""
-        if (watched := self.objects.get(id(original))) is not None and type(copied) is type(original):
-            for name, update in watched.updates.items():
-                self.add(copied, watched.fields, name, update)
-        return copied
-
-    def without_mistyped(self, value: object, update: Update) -> Update:
+    def _without_mistyped(self, value: object, update: Update) -> Update:
         """Extend a new update of an object, so that undoing it does not bring an earlier mistyped value back."""
         if (watched := self.objects.get(id(value))) is None:
             return update
@@ -232,6 +301,48 @@ class MistypedFields:
 
         undo(search := StateSearch(machine, set(wanted), self._classes))
         return next(filter(None, (outcomes[key].problem for key in wanted if key in search.found)), "")
+
+
+def _user_frames() -> Iterator[FrameType]:
+    """Yield the frames of the running command, innermost first."""
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None and frame.f_code is not MistypedFields.run.__code__:
+        if not f"{frame.f_globals.get('__name__')}.".startswith(_LIBRARIES):
+            yield frame
+        frame = frame.f_back
+
+
+def _fields_set(value: object) -> set[str]:
+    return getattr(value, "__pydantic_fields_set__", set())
+
+
+@cache
+def _wrap_copying(cls: Any) -> None:
+    """Report the plain and deep copies of an object, which carry its mistyped values along."""
+
+    def reporting(copy: Callable[..., Any]) -> Callable[..., Any]:
+        @wraps(copy)
+        def report(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+            copied = copy(self, *args, **kwargs)
+            mistyped = running_updates.mistyped
+            return copied if mistyped is None else mistyped.add_copy(self, copied)
+
+        return report
+
+    for name in ("__copy__", "__deepcopy__"):
+        if hasattr(cls, name):
+            setattr(cls, name, reporting(method_caller(cls, name)))
+    reduce = method_caller(cls, "__reduce_ex__")
+
+    def reduce_for_copy(self: Any, protocol: int) -> Any:
+        recipe = reduce(self, protocol)
+        if (mistyped := running_updates.mistyped) is None or id(self) not in mistyped.objects:
+            return recipe
+        if sys._getframe(1).f_globals.get("__name__") != "copy":  # pickle takes no lambda
+            return recipe
+        return lambda *args: mistyped.add_copy(self, recipe[0](*args)), *recipe[1:]
+
+    cls.__reduce_ex__ = reduce_for_copy
 
 
 class _Outcome(NamedTuple):

@@ -22,8 +22,8 @@ from pydantic import BaseModel
 from jepsen_like.user.monitored_machine import monitored_machines
 from raftlog import Context, Machine, Table, check_machine, command, encode_call
 from raftlog.core.versions import JUDGES_FINAL_STATE, LEVEL
-from raftlog.machine.applying import mistyped_fields
 from raftlog.machine.result import Kind
+from raftlog.past import mistyped_fields
 from tests.raftlog.machine.applying.records import CheckedReplica, Declined, Line, Order, Price, Row
 from tests.support.logs import sessionless
 

@@ -18,10 +18,10 @@ from msgspec import inspect as shapes
 from raftlog.core.versions import JUDGES_FINAL_STATE
 from raftlog.machine.applying.faults import stops_applying
 from raftlog.machine.applying.state_classes import state_classes
-from raftlog.machine.applying.state_search import with_fields, with_parts
 from raftlog.machine.values.field_values import FieldType
 from raftlog.machine.values.nodes import OBJECT_TYPES, SET_TYPES, ModelType, classes_of, unwrapped
 from raftlog.machine.values.object_fields import SCALAR_TYPES
+from raftlog.past.state_search import with_fields, with_parts
 
 MAX_ITEMS: Final = 16
 """The max length of a container that is sampled whole. Nested containers share it. Results of commands depend on it."""

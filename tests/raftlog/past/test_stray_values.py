@@ -6,8 +6,8 @@ import pytest
 
 from raftlog import Machine, command
 from raftlog.core.versions import JUDGES_FINAL_STATE, LEVEL
-from raftlog.machine.applying.stray_values import StrayValues
 from raftlog.machine.result import Kind
+from raftlog.past.stray_values import StrayValues
 from tests.raftlog.machine.applying.records import CheckedReplica, Order, Price, Row
 
 

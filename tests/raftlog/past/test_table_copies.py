@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from raftlog.sqlite.legacy_table_copies import find_copy
+from raftlog.past.legacy_table_copies import find_copy
 from statemachines.sql import Sql, SqlError, Statement
 from tests.statemachines.sql.in_process_client import LocalClient, connect
 

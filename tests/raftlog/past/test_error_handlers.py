@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from raftlog.machine.applying.error_handlers import ErrorHandlers
+from raftlog.past.error_handlers import ErrorHandlers
 
 MODULE = """
 import builtins, decimal
