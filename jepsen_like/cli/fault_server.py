@@ -119,7 +119,7 @@ async def _prepare(
 def _further_machines(addresses: Sequence[str]) -> dict[str, str]:
     with BlockingClient(addresses) as client:
         directory = read_directory(client)
-    return {machine.machine_name: machine.spec for machine in directory.machines[1:]} if directory else {}
+    return {machine.machine_name: machine.spec for machine in directory.machines[1:]}
 
 
 def _numbered_ports(cluster: ProcessCluster, http: int, front_end: int) -> dict[str, int]:

@@ -147,7 +147,7 @@ def versions_message(versions: Versions, calls: bytes) -> pb.Can:
 
 
 def read_versions(message: pb.Can) -> Versions:
-    """Decode a feature level and a command version. A missing field means 1, as in the first release."""
+    """Decode a feature level and a command version. A missing field means 1."""
     return Versions(message.level or 1, message.vocabulary or 1)
 
 

@@ -9,7 +9,6 @@ from typing import Any, Literal, NamedTuple
 import grpc
 from google.protobuf.message import DecodeError
 
-from raftlog.machine.result import Kind, Result
 from raftlog.machine.typed_machine import method_name_in
 from raftlog.pb import client_pb2 as pb
 from raftlog.transport.client.grpc_link import GrpcDialer, UnaryCallFailed
@@ -79,7 +78,7 @@ async def call_method(
         request = pb.CallRequest(machine=machine, level=level, json=call).SerializeToString()
         remaining = deadline - loop.time()
         if seen is not None:
-            if kinds == {"command"}:  # an earlier release would run it
+            if kinds == {"command"}:
                 return Reply("invalid", reason=f"{method} is a command: only a query can be watched")
             # A silent node must leave time for another. The retry does not wait again.
             if call.seen != NOTHING:
@@ -112,12 +111,13 @@ async def watch_method(
         if reply.outcome not in ("ok", "error"):
             yield reply
             return
-        # An earlier release sends no digest, and responds at once.
-        digest = reply.digest or digest_of(Result(Kind.OK, repr(reply).encode()))
-        if digest not in (seen, digest_of(UNCHANGED)):
-            seen = digest
+        if not reply.digest:
+            yield Reply("failed", reason="the node runs an unsupported release: upgrade the node")
+            return
+        if reply.digest not in (seen, digest_of(UNCHANGED)):
+            seen = reply.digest
             yield reply
-        elif digest == seen:
+        elif reply.digest == seen:
             await asyncio.sleep(REPEAT_SECONDS)
 
 
@@ -146,12 +146,9 @@ async def _find_node(
                 address, _CALL, request, timeout=min(timeout / len(addresses), _PROBE_SECONDS)
             )
         except UnaryCallFailed as error:
-            if "neither a method nor a body" in error.details:
-                reasons.append(f"{address} runs an earlier release: upgrade it")
-            elif error.code in DENIED or error.code is grpc.StatusCode.INVALID_ARGUMENT:
+            if error.code in DENIED or error.code is grpc.StatusCode.INVALID_ARGUMENT:
                 return Reply("failed", reason=error.details)
-            else:
-                reasons.append(f"no node answers at {address}: {error.details}")
+            reasons.append(f"no node answers at {address}: {error.details}")
         else:
             return address, pb.CallReply.FromString(encoded).methods
     return Reply("unreachable", reason=f"{'; '.join(reasons)}; nothing was done")

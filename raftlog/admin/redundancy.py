@@ -26,8 +26,6 @@ from raftlog.util.text import natural_key
 
 _POLL_SECONDS = 0.2
 _MAX_REASONS = 3
-_MAX_UNREPORTED_LAG = 1_000
-"""Entries by which a replica of an earlier release, which does not report its health, may lag and still count."""
 
 
 class NoSuchNode(Portable, Exception):
@@ -344,10 +342,8 @@ class Redundancy:
             return f"{name} has code that cannot take over the state"
         if status.why_not_counted:
             return f"{name} {status.why_not_counted}"
-        if not status.HasField("why_not_counted") and (
-            not replica.node.serving or view.lag(status) > _MAX_UNREPORTED_LAG
-        ):
-            return f"{name} is catching up"
+        if not status.HasField("why_not_counted"):
+            return f"{name} runs an unsupported release"
         if leader is None or node == leader.node.node_id:
             return ""
         peer = next((peer for peer in leader.status.peers if peer.id == node), None)

@@ -201,15 +201,13 @@ def known_placement(answers: NodeStatuses) -> PlacementStatus | None:
 
 
 def why_not_ready(node: StatusReply) -> str:
-    """Return why a node does not carry its share, or "" if it is ready. An earlier release is ready if it serves."""
-    if node.HasField("why_not_ready"):
-        return node.why_not_ready
-    return "" if node.serving else "the node does not serve"
+    """Return why a node does not carry its share, or "" if it is ready."""
+    return node.why_not_ready if node.HasField("why_not_ready") else "the node runs an unsupported release"
 
 
 def release_of(node: StatusReply) -> str:
-    """Return the release that a node runs, such as `raftlog 0.2.0, build 3f2a9c1e`."""
-    return f"raftlog {node.version}, {f'build {node.build}' if node.build else 'an earlier build'}"
+    """Return the release that a node runs, such as `raftlog 0.7.0, build 3f2a9c1e`."""
+    return f"raftlog {node.version}, build {node.build or 'unknown'}"
 
 
 def _wiped_members(answers: NodeStatuses, first: GroupView) -> Iterator[str]:
@@ -427,9 +425,7 @@ def node_values(answers: NodeStatuses) -> Iterator[dict[str, object]]:
 
 
 def _condition_values(node: StatusReply) -> list[dict[str, object]]:
-    """Return a node's conditions. Those of an earlier release have only sentences."""
-    if not node.conditions:
-        return [{"name": None, "sentence": sentence, "group": None} for sentence in node.impairments]
+    """Return a node's conditions."""
     return [
         {
             "name": each.name,
@@ -531,9 +527,7 @@ def _placement_value(view: GroupView, first: GroupView) -> dict[str, object]:
     }
 
 
-def _retention(answer: StatusReply) -> dict[str, int] | None:
-    if not answer.HasField("retention"):  # a release that does not send it
-        return None
+def _retention(answer: StatusReply) -> dict[str, int]:
     return {
         field.name: int(getattr(answer.retention, field.name)) for field in answer.retention.DESCRIPTOR.fields
     }

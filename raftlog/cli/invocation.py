@@ -130,8 +130,7 @@ class Invocation:
         """Return the name of the state machine for which `connect(machine)` has yielded `client`."""
         if (name := choose_machine(client, self.machine, machine.name)) is not None:
             return name
-        directory = read_directory(client)
-        return "" if directory is None else directory.machines[0].name
+        return read_directory(client).machines[0].name
 
     def group_locations(self) -> dict[str, tuple[str | None, list[str]]]:
         """Return the names of each group's leader (or None) and of its nodes, by the group's name.

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 from raftlog.cli.exit_codes import CommandFailed
 from raftlog.core.ids import META_GROUP
-from raftlog.machine.call_errors import BadCommand, CallError
+from raftlog.machine.call_errors import CallError
 from raftlog.machine.directory import MachineDirectory, NoSuchMachine
 from raftlog.machine.state_machine import GROUPS
 from raftlog.transport.client.consistency import Level
@@ -15,16 +15,14 @@ if TYPE_CHECKING:  # a node imports this module too, and needs no client
 _QUICK_READ_SECONDS = 0.25
 
 
-def read_directory(client: "BlockingCalls", level: Level = Level.LINEARIZABLE) -> MachineDirectory | None:
-    """Return the cluster's list of state machines, or None if the node's release supports only one.
+def read_directory(client: "BlockingCalls", level: Level = Level.LINEARIZABLE) -> MachineDirectory:
+    """Return the cluster's list of state machines.
 
     Raises:
         CallError: the list cannot be read.
     """
     try:
         return MachineDirectory.decode(client.options(machine=GROUPS, level=level).read(b"").body)
-    except BadCommand:
-        return None
     except CallError as error:
         raise type(error)("the list of state machines", error.refusal) from None
 
@@ -37,7 +35,7 @@ def runs_only(client: "BlockingCalls", kind: str) -> bool:
         )
     except CallError:
         return False
-    return directory is not None and not directory.changes and directory.machines[0].classes[0] == kind
+    return not directory.changes and directory.machines[0].classes[0] == kind
 
 
 def choose_machine(client: "BlockingCalls", name: str, kind: str) -> str | None:
@@ -51,7 +49,7 @@ def choose_machine(client: "BlockingCalls", name: str, kind: str) -> str | None:
     reason = ""
     for level in (Level.LOCAL, Level.LINEARIZABLE):  # a local read may miss a new state machine
         directory = read_directory(client, level)
-        if not name and (directory is None or not directory.changes):
+        if not name and not directory.changes:
             return None
         try:
             return _choose(directory, name, kind)
@@ -60,9 +58,7 @@ def choose_machine(client: "BlockingCalls", name: str, kind: str) -> str | None:
     raise CommandFailed(f"{reason}; nothing was done")
 
 
-def _choose(directory: MachineDirectory | None, name: str, kind: str) -> str:
-    if directory is None:
-        raise NoSuchMachine("the cluster's release supports only one state machine: omit --machine")
+def _choose(directory: MachineDirectory, name: str, kind: str) -> str:
     if name:
         served = directory.groups_named(name)[0]
         if kind and kind not in served.classes:

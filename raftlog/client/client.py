@@ -437,19 +437,13 @@ class Client(Calls):
         is_whole = GroupName.parse(self._name).is_whole
         return is_whole and lineage is not None and lineage.contains(earlier) and lineage.contains(later)
 
-    async def _emitting_shards(
-        self, router: Router, kinds: Sequence[str], first: GroupId
-    ) -> list[ServedMachine]:
+    async def _emitting_shards(self, router: Router, first: GroupId) -> list[ServedMachine]:
         """Return the shards that a subscription must merge, or nothing if they cannot be found now.
 
         `first` is the group of shard 0. Group ids are never reused, so any directory that has the group will do, and
-        group 0 needs no leader. Nodes of earlier releases send 0 instead.
+        group 0 needs no leader.
         """
-        if first != META_GROUP:
-            target = await router.find_target(partial(router.target_of_group, first), self._deadline)
-        else:
-            choose = partial(router.emitting_target, self._name, kinds)
-            target = await router.current_target(choose, self._deadline)
+        target = await router.find_target(partial(router.target_of_group, first), self._deadline)
         if isinstance(target, Result) or not target.shards or router.directory is None:
             return []
         return router.directory.groups_named(target.name)

@@ -1,7 +1,7 @@
 """`MergedShards`, which receives the events of all shards of a state machine over as few streams as possible.
 
 One stream carries all the shards that its node serves, so a subscription costs one stream per node at most. Shards
-fail over one by one. A node of an earlier release serves one shard per stream.
+fail over one by one.
 """
 
 import asyncio
@@ -25,7 +25,6 @@ from raftlog.transport.client.frames import (
     EventsFrame,
     ShardEvents,
     SubscribeFrame,
-    decode_events,
     decode_events_frame,
     decode_shard_events,
     encode_rows,
@@ -143,8 +142,6 @@ class MergedShards:
         self._backoff = Backoff()
         self._overdue_at: dict[_Shard, float] = {}
         """For each shard that no node serves, the time from which the shard counts as unavailable."""
-        self._earlier_releases: set[str] = set()
-        """The nodes that serve only one shard per stream."""
         self._is_running = self._is_probing = self._closed = False
 
     @property
@@ -314,10 +311,6 @@ class MergedShards:
         return [address for address in untried if address in shard.holders] or untried
 
     def _request_from(self, address: str, shards: list[_Shard]) -> None:
-        if address in self._earlier_releases:
-            for shard in shards:
-                self._open_stream(address, [shard])
-            return
         streams = (stream for stream in self._streams if stream.address == address)
         stream = next((stream for stream in streams if stream.takes_shards is not False), None)
         if stream is None:
@@ -337,10 +330,7 @@ class MergedShards:
 
     def _request_for(self, shards: Sequence[_Shard]) -> bytes:
         starts = encode_rows([(shard.group, shard.next) for shard in shards])
-        # A node of an earlier release reads only `group` and `start`.
-        return encode_subscribe_frame(
-            msgspec.structs.replace(self._request, group=shards[0].group, start=shards[0].next, shards=starts)
-        )
+        return encode_subscribe_frame(msgspec.structs.replace(self._request, shards=starts))
 
     def _fail_over(self, stream: _Stream, shard: _Shard, failure: NodeFailure) -> None:
         """Take a shard off its stream, and queue the shard for the next node, the next round or an error."""
@@ -401,7 +391,6 @@ class MergedShards:
                 if stream.shards and self._accept(stream, decode_events_frame(frame)) and stream.shards:
                     await self._wait_for_subscriber(stream)
         except (LinkBroken, BadFrame, TimeoutError) as error:
-            self._earlier_releases.discard(stream.address)  # the node may return with another release
             for shard in list(stream.shards.values()):
                 self._fail_over(stream, shard, NodeFailure.of_error(error))
             self._remove_if_empty(stream)
@@ -441,13 +430,16 @@ class MergedShards:
 
         Raises:
             BadFrame: the frame is malformed.
+            SubscriptionRefused: the node has ignored the list of shards.
         """
-        parts = decode_shard_events(frame.shards) if frame.shards else [self._only_part(stream, frame)]
+        if not frame.shards:
+            raise SubscriptionRefused(f"{stream.address} runs an unsupported release: upgrade the node")
+        parts = decode_shard_events(frame.shards)
         if self._follows_hints and stream.address in frame.members:
             self._nodes = frozenset(frame.members)
         if stream.takes_shards is None:
             # Behind a load balancer, only a new stream can reach a node that has the shards which this node lacks.
-            stream.takes_shards = bool(frame.shards) and stream.address in frame.members
+            stream.takes_shards = stream.address in frame.members
         for part in parts:
             if (shard := stream.shards.get(part.group)) is None:
                 raise BadFrame(f"the node sent events of group {part.group}, which were not requested")
@@ -485,14 +477,6 @@ class MergedShards:
                 self._backoff.reset()
         if not self._is_probing:
             self._arrived.append(part)
-
-    def _only_part(self, stream: _Stream, frame: EventsFrame) -> ShardEvents:
-        """Convert the frame of an earlier release, which serves only the first shard, and unassign the others."""
-        rows = decode_events(frame.events)
-        self._earlier_releases.add(stream.address)
-        group, *others = stream.shards
-        self._unassigned += [stream.shards.pop(other) for other in others]
-        return ShardEvents(group, frame.next, rows, frame.refusal, frame.elsewhere, frame.gone)
 
     def _remove_if_empty(self, stream: _Stream) -> None:
         if not stream.shards and stream in self._streams:

@@ -32,7 +32,7 @@ from raftlog.util.event_loop import Wakeup, call_soon_if_open
 from raftlog.util.fork_safety import fork_count
 
 OnReport: TypeAlias = Callable[[LeaderReport | None], None]
-"""Receives a node's report, or None if the node cannot be reached, declines, or predates probes."""
+"""Receives a node's report, or None if the node cannot be reached or declines."""
 
 IDLE_SECONDS = 30.0
 """How long a stream stays open after its last witnessed read."""

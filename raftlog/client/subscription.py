@@ -111,7 +111,7 @@ class Subscription[E: AnyEvent]:
         find_end: Callable[[Sequence[str]], Awaitable[tuple[ClusterId, GroupId, Position]]] | None = None,
         until: Awaitable[object] | None = None,
         tasks: asyncio.TaskGroup | None = None,
-        find_shards: Callable[[Sequence[str], GroupId], Awaitable[Sequence[ServedMachine]]] | None = None,
+        find_shards: Callable[[GroupId], Awaitable[Sequence[ServedMachine]]] | None = None,
         find_directory: Callable[[Callable[[MachineDirectory], bool]], Awaitable[MachineDirectory | None]]
         | None = None,
     ) -> None:
@@ -463,7 +463,7 @@ class Subscription[E: AnyEvent]:
         assert self._find_directory is not None, "only a client's subscription changes groups"
         group, start = frame.group, self.position
         if frame.refusal == SHARDED and self._find_shards is not None:
-            if not (shards := await self._find_shards(self._kinds, group)):
+            if not (shards := await self._find_shards(group)):
                 return None
             group = shards[0].group
         # A directory that knows a group also knows the group's ancestors, which have lower ids.

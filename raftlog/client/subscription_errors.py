@@ -4,7 +4,7 @@ from collections.abc import Set
 from typing import NamedTuple
 
 from raftlog.machine.event import Position
-from raftlog.transport.client.frames import FULL, NO_REPLICA, EventsFrame, ShardEvents
+from raftlog.transport.client.frames import NO_REPLICA, EventsFrame, ShardEvents
 from raftlog.transport.client.link import LinkDenied, LinkFull
 from raftlog.util.picklable_error import Portable
 
@@ -100,7 +100,7 @@ class NodeFailure(NamedTuple):
         """Return the failure for a response that does not continue the stream of this history."""
         return cls(
             first=refused.next.in_history(history) if refused.gone else None,
-            limit=refused.refusal if refused.full or refused.refusal.startswith(FULL) else "",
+            limit=refused.refusal if refused.full else "",
             lacks_replica=refused.refusal.startswith(NO_REPLICA),
         )
 

@@ -259,7 +259,7 @@ class CodeReport(msgspec.Struct, frozen=True):
     surroundings: int | None = None
     """A hash of the node's `Surroundings`, in an introduction."""
     evidence: Evidence | None = None
-    """None from a node that runs the code in force, and from release 0.5.0."""
+    """None from a node that runs the code in force."""
     table_limit: int = 0
     """The bytes of tables that the node's disk has space for, if that is scarce."""
 

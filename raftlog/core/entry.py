@@ -43,7 +43,7 @@ class EntryKind(IntEnum):
     """An entry without commands. A leader begins its term with a no-op, to commit earlier entries (paper 5.4.2).
 
     The payload may be a marker: `COMPARE`, `COMPARE_PARTS`, or `NEW_HISTORY` at `Membership.new_history_at`. It may
-    also be about code (`raftlog.core.deployment`). Earlier releases ignore the payload.
+    also be about code (`raftlog.core.deployment`).
     """
     COMMANDS = 2
     MEMBERSHIP = 3
@@ -79,10 +79,7 @@ class Command(msgspec.Struct, frozen=True, array_like=True, gc=False, forbid_unk
 
 
 class AuthenticatedCommand(Command, frozen=True, forbid_unknown_fields=False):
-    """A command to which the receiving node has added who sent it, so that sessions can belong to their callers.
-
-    Earlier releases ignore the additional fields.
-    """
+    """A command to which the receiving node has added who sent it, so that sessions can belong to their callers."""
 
     caller: int = 0  # type: ignore[misc]
     """A hash of the sender's credentials; 0 if the receiving node has no access list."""

@@ -117,11 +117,11 @@ class Heartbeat(Envelope, frozen=True, kw_only=True):
     `raftlog.core.roles.follower`).
     """
     for_reads: bool = False
-    """Whether the heartbeat only confirms reads and carries no digests. Earlier releases ignore this flag."""
+    """Whether the heartbeat only confirms reads and carries no digests."""
     wall: Micros = 0
     """The sender's wall clock, or 0 if not reported."""
     applied: Index | None = None
-    """The leader's applied index, by which the receiver knows whether it has caught up; None if not reported."""
+    """The leader's applied index, by which the receiver knows whether it has caught up. None if `for_reads`."""
     revocable: bool = False
     """Whether no lease depends on this round, so that `vote_span` ends if the receiver loses the leader."""
 

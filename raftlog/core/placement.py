@@ -200,7 +200,7 @@ class ReplicaReport(msgspec.Struct, frozen=True):
     archived: Index | None = None
     """The index after which the node keeps the log for archives, if it does."""
     leads_in: Term | None = None
-    """The term in which this replica leads, or 0. None from an earlier release, which reports no reasons either."""
+    """The term in which this replica leads, or 0. The previous release needs an explicit 0."""
     why_not_running: str = ""
     why_not_counted: str = ""
     """The replica's fault, and why the group cannot rely on the replica; see `ReplicaHealth`."""

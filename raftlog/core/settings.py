@@ -10,7 +10,7 @@ MAX_VOTE_SPAN: Micros = 2_000_000
 """The longest time for which a heartbeat may ask its receiver to refuse votes.
 
 A restarted voter refuses votes for this long, because it cannot remember what it promised. Lowering the value would
-break the leases of leaders that run earlier releases.
+break the leases of leaders that run the previous release.
 """
 DRIFT_SHARE = 5
 """A lease is shorter than the voters' promises by `1 / DRIFT_SHARE`, to allow for clock drift.

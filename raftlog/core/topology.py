@@ -106,7 +106,7 @@ class Group(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def is_public(self) -> bool:
-        """Whether the group's layout has the state machine's name. Clients of earlier releases see no other groups."""
+        """Whether the group's layout has the state machine's name."""
         return self.layout == self.machine_name
 
     @property

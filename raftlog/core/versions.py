@@ -64,7 +64,7 @@ SEEDS_BY_TIME = 4
 FILLS_DEFAULTS = 7
 """The first level at which a command may contain a default that its annotation forbids, as in `x: int = None`."""
 REPORTS_CLOCK = 7
-"""The first level at which a node reports its wall clock in votes and heartbeats. Earlier releases ignore it."""
+"""The first level at which a node reports its wall clock in votes and heartbeats."""
 SETS_SQL_HEADER = 7
 """The first level at which SQL statements may use the pragmas `user_version` and `application_id`."""
 TYPES_OF_RETURNING = 7

@@ -71,7 +71,7 @@ class MachineFault(CallError):
 
     @property
     def rolled_back(self) -> bool:
-        """Whether the node has confirmed that the command changed nothing. Nodes before 0.6.0 do not confirm that."""
+        """Whether the node has confirmed that the command changed nothing."""
         return self.refusal.reason.endswith(NOTHING_CHANGED)
 
 

@@ -17,6 +17,7 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.util.picklable_error import Portable
 
 _PLACEHOLDER_CLASSES = ("former shard",)
+"""Marks the rows that a node of the previous release adds to `machines` for former shards."""
 
 
 class NoSuchMachine(Portable, LookupError):
@@ -88,7 +89,7 @@ class MachineDirectory(msgspec.Struct, frozen=True, dict=True):
     """The number of changes to the group list. At 0 the cluster has a single state machine, which gets all calls."""
     splits: tuple[Split, ...] = ()
     other_layouts: tuple[ServedMachine, ...] = ()
-    """The children of running splits and the parents of finished splits, which clients of earlier releases do not see.
+    """The children of running splits and the parents of finished splits.
 
     Group 0 always stays in `machines`. After its split it has a layout name there, and no class and no events.
     """
@@ -115,25 +116,8 @@ class MachineDirectory(msgspec.Struct, frozen=True, dict=True):
         return self.named(name).group if shard is None else shard.id
 
     def encode(self) -> bytes:
-        """Encode the directory for clients, with a placeholder in `machines` for each former shard, even a removed one.
-
-        An earlier release routes the waiting calls of a missing group again, and so repeats a command for all shards.
-        """
-        placeholders = (
-            ServedMachine(
-                group=parent,
-                name=shard_name(layout_name(split.name, split.old_shards), shard),
-                classes=_PLACEHOLDER_CLASSES,
-                by_name_only=True,
-                shard=shard,
-                shards=split.old_shards,
-            )
-            for split in self.splits
-            if split.old_shards and split.finished_at
-            for shard, parent in enumerate(split.parents)
-        )
-        machines = sorted((*self.machines, *placeholders), key=attrgetter("group"))
-        return msgspec.msgpack.encode(msgspec.structs.replace(self, machines=tuple(machines)))
+        """Encode the directory for clients."""
+        return msgspec.msgpack.encode(self)
 
     @classmethod
     def decode(cls, encoded: bytes) -> MachineDirectory:

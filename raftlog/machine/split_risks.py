@@ -46,7 +46,7 @@ PIPELINES: Final = Risk(
 GROUP_NUMBERS: Final = Risk(
     "Client(group=...)",
     "feature",
-    "fails after the split, as do clients of 0.1.0: name the state machine instead",
+    "fails after the split: name the state machine instead",
 )
 BOUND_SESSIONS: Final = Risk(
     "a session that owns data",

@@ -42,6 +42,10 @@ from raftlog.util.event_loop import future_of_callback
 _NOT_FOR_CLIENTS = refusal(
     Kind.BAD_COMMAND, "only operators can change the list of state machines: see `raftlog machine`"
 )
+_CANNOT_FOLLOW_SPLITS = refusal(
+    Kind.FAILED,
+    "the cluster has split a state machine, and this client cannot follow splits: upgrade the client",
+)
 _WATCH_MEMORY_FULL = refusal(
     Kind.FAILED,
     "this node's memory for watches is full: close some, give them smaller arguments, "
@@ -374,6 +378,9 @@ class ClientRequests:
     def routing_rejection(self, group: GroupId, routing: int) -> Result | None:
         """Return an error reply if the client chose the group from outdated knowledge, or else None."""
         machines = self._machines
+        if routing == Routing.IGNORING_SPLITS and machines.listed.splits:
+            # Such a client would repeat a command for all shards when one shard's call is routed again.
+            return _CANNOT_FOLLOW_SPLITS
         if routing != Routing.ASSUMED:
             return MISROUTED if machines.listed.was_removed(group) else None
         if machines.awaited:

@@ -100,7 +100,7 @@ class Notice(StrEnum):
     DEPLOYMENT_WAITS = auto()
     """A switch of code is held up."""
     FIELD_IGNORED = auto()
-    """In the last hour, a client of 0.5.0 or earlier has sent a field that the class in force lacks."""
+    """In the last hour, a client that declares no signatures has sent a field that the class in force lacks."""
     HANDLERS_WAIT = auto()
     """Handlers get no events until all nodes are upgraded."""
     HOST_DIFFERS = auto()

@@ -36,10 +36,9 @@ class ReplicaHealth:
 
     def on_heartbeat(self, heartbeat: Heartbeat, now: Micros) -> None:
         """Record the leader's progress from a heartbeat that the core has just processed."""
-        if heartbeat.for_reads or heartbeat.sender != self._raft.leader:
+        if heartbeat.applied is None or heartbeat.sender != self._raft.leader:
             return
-        # An earlier release reports only the part of its commit index that this replica has.
-        self._leader_applied = heartbeat.commit if heartbeat.applied is None else heartbeat.applied
+        self._leader_applied = heartbeat.applied
         self._rounds = self._rounds or CatchUp(self._leader_applied, now)
         self._rounds.record_match(self._apply_queue.applied, self._leader_applied, now, self._timeout)
         self._has_caught_up = self._has_caught_up or self._keeps_up()

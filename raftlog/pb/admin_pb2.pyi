@@ -350,11 +350,11 @@ class ReportArchiveRequest(_message.Message):
     single_run: _builtins.bool
     """the archiver runs with --once, and has not finished yet"""
     knows_placement: _builtins.bool
-    """PERMISSION_DENIED without it, if the cluster has ever placed a state machine"""
+    """always set, because nodes of the previous release require it"""
     wants_locations: _builtins.bool
     """asks for ReportArchiveReply.locations"""
     knows_splits: _builtins.bool
-    """PERMISSION_DENIED without it, if the cluster has begun a split"""
+    """PERMISSION_DENIED without it, if the cluster has ever placed or split a state machine"""
     @_builtins.property
     def groups(self) -> _containers.RepeatedCompositeFieldContainer[Global___ArchivedGroup]: ...
     @_builtins.property
@@ -546,7 +546,7 @@ class ReportArchiveReply(_message.Message):
     since: _builtins.int
     """the earliest `ArchiveHealth.since` that was reported"""
     last_group: _builtins.int
-    """the highest group id so far; 0 also from earlier releases"""
+    """the highest group id so far"""
     uses_placement: _builtins.bool
     splits: _builtins.bytes
     """with `locations`, if a split has begun. MessagePack: the list of groups without its groups"""
@@ -1695,7 +1695,7 @@ class StatusReply(_message.Message):
 
     @_builtins.property
     def can(self) -> Global___Can:
-        """the versions that this release supports; absent: those of the first release"""
+        """the versions that this release supports"""
 
     @_builtins.property
     def runtime(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
@@ -1747,7 +1747,7 @@ class StatusReply(_message.Message):
 
     @_builtins.property
     def conditions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Condition]:
-        """an earlier release sends only the sentences, as `impairments`"""
+        """`impairments` has only their sentences"""
 
     @_builtins.property
     def tables(self) -> _containers.RepeatedCompositeFieldContainer[Global___TableStatus]:
@@ -2530,7 +2530,7 @@ class InitialiseRequest(_message.Message):
     def voters(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]: ...
     @_builtins.property
     def does(self) -> Global___Can:
-        """the versions that all voters support; absent: those of the first release"""
+        """the versions that all voters support; absent: 1"""
 
     def __init__(
         self,

@@ -91,7 +91,7 @@ class ClientFrame(_message.Message):
     """The call number of the first command. The other commands and then the queries are numbered consecutively."""
     routing: _builtins.int
     """How the client chose the group. 0: the application named it; 1: the client assumes a single state machine; 2: by
-    the directory of state machines; 3: like 2, and the client follows splits.
+    the directory of state machines; 3: like 2, and the client follows splits. A cluster with a split rejects 2.
     Except with 0, a node rejects misrouted calls and sends its directory.
     """
     client: _builtins.int
@@ -259,7 +259,7 @@ class SubscribeFrame(_message.Message):
     """
     shards: _builtins.bytes
     """MessagePack: array of [group, [index, ordinal, n]], to stream several shards. Later frames add shards, and their
-    other fields are ignored. A node of an earlier release ignores `shards`, and streams `group`.
+    other fields are ignored.
     """
     @_builtins.property
     def emitter_of(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
@@ -513,7 +513,7 @@ class CallReply(_message.Message):
     may_retry: _builtins.bool
     """with OUTCOME_FAILED: the same request may succeed later, or at another node"""
     applied: _builtins.str
-    """with OUTCOME_FAULT: whether a command took effect: no, yes or unknown; empty before 0.6.0"""
+    """with OUTCOME_FAULT: whether a command took effect: no, yes or unknown"""
     digest: _builtins.int
     """of a poll's result, which may be the same again"""
     unchanged: _builtins.bool

@@ -932,7 +932,7 @@ class SnapshotOffer(_message.Message):
 
     @_builtins.property
     def versions(self) -> Global___Versions:
-        """the group's versions at that entry; absent: those of the first release"""
+        """the group's versions at that entry; absent: 1"""
 
     def __init__(
         self,
@@ -1311,7 +1311,7 @@ class HeartbeatAck(_message.Message):
     def checkpoints(self) -> _containers.RepeatedCompositeFieldContainer[Global___Checkpoint]: ...
     @_builtins.property
     def versions(self) -> Global___Versions:
-        """the versions that the sender supports; absent: those of the first release"""
+        """the versions that the sender supports; absent: 1"""
 
     @_builtins.property
     def origin(self) -> Global___Origin:
@@ -1323,7 +1323,7 @@ class HeartbeatAck(_message.Message):
 
     @_builtins.property
     def unreproduced(self) -> Global___Unreproduced:
-        """absent: the sender's replay has not halted. Earlier releases ignore it"""
+        """absent: the sender's replay has not halted"""
 
     def __init__(
         self,

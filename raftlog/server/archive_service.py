@@ -167,19 +167,11 @@ class ArchiveService:
         """Record an archiver's progress, and respond with the chosen archiver and the cluster's layout."""
         node = self._node_in_cluster(report.cluster, META_GROUP)
         listed = node.machines.listed
-        if listed.cluster and not (report.knows_placement or report.ended):
+        has_splits = bool(listed.splits or listed.unused_ids)
+        if (listed.cluster or has_splits) and not (report.knows_splits or report.ended):
             # Only this code makes a running archiver exit. It would go on writing marks that lack the placed groups.
             raise CallRefused(
-                Code.PERMISSION_DENIED,
-                "this archiver is of an earlier release, and cannot archive placed or sharded state machines: "
-                "upgrade the archiver",
-            )
-        has_splits = bool(listed.splits or listed.unused_ids)
-        if has_splits and not (report.knows_splits or report.ended):
-            raise CallRefused(
-                Code.PERMISSION_DENIED,
-                "this archiver is of an earlier release, and cannot archive splits of state machines: upgrade "
-                "the archiver",
+                Code.PERMISSION_DENIED, "this archiver runs an unsupported release: upgrade the archiver"
             )
         own_id, saved_mark = node.status().node, self._archives.saved_marks.get(report.archive, 0)
         # `witnesses` lists the number of the archive's progress record (mark) that each node is known to have

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from raftlog.sqlite.classifier import SqlStatement
 
 REPLACED: Final = "/*raftlog replaced*/"
-"""Marks the drop of a table that a client's script replaces. Earlier releases ignore the comment."""
+"""Marks the drop of a table that a client's script replaces."""
 REPLACED_LATER: Final = "/*raftlog replaced later*/"
 """Like `REPLACED`, and a later rename repairs the references, perhaps in another command."""
 

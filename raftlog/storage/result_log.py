@@ -1,6 +1,6 @@
 """`ResultLog`: digests of what applying each entry has produced, so that a restarted node can check its replay.
 
-The log is a `Journal` in the folder `results`, shared by all groups. Earlier releases ignore the folder. A file is
+The log is a `Journal` in the folder `results`, shared by all groups. A file is
 
     8  magic "RAFTLRES"     4  format version     8  cluster id     8  node id     8  xxh3-64 of those
     frames:  4  length     8  xxh3-64 of the body     body, in MessagePack: a `Header`, `_Entries` or `StateRecord`

@@ -188,7 +188,6 @@ class SourceStore:
         target = self._folder / self.name
         self._update(has_run=True)
         (target / _LAST_RUN).touch(FILE_MODE)
-        os.utime(target)  # for earlier releases
         have_run = _by_age(self._folder)
         only_offered = [folder for folder in _stored_classes(self._folder) if folder not in have_run]
         for old in (*have_run[:-_MAX_CLASSES], *only_offered[:-_MAX_CLASSES]):

@@ -8,7 +8,7 @@ from statemachines.lock import HolderChanged, Offered
 RECHECK_SECONDS = 30.0
 """The max wait for an event before querying anyway, for example in case the client's session has ended."""
 POLL_SECONDS = 0.5
-"""The polling interval without a subscription, which nodes of earlier releases reject."""
+"""The polling interval for a client that cannot subscribe."""
 
 
 class Wakeups:

@@ -126,7 +126,7 @@ async def _delete_folder(page: ConsolePage, prefix: str) -> object:
     if not is_listed:
         try:
             count, digest = await page.call(KeyValue.preview_deletion, prefix)
-        except CallFailed:  # a leader of an earlier release lacks the query
+        except CallFailed:  # a leader of the previous release lacks the query
             return "This folder cannot be checked for a deletion now."
 
     def report(outcome: ConsolePage, result: TxnResult | int) -> None:
@@ -286,7 +286,7 @@ async def _render_history(page: ConsolePage, key: str) -> None:
         history = await page.call(
             KeyValue.key_history, key, before=page.number("before") or None, limit=_ROWS
         )
-    except NoHistory, CallFailed:  # a leader of an earlier release lacks the query
+    except NoHistory:
         return
     rows = (
         [

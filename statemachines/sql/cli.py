@@ -19,7 +19,7 @@ from typing import Any, BinaryIO, cast
 import click
 from rich.cells import cell_len
 
-from raftlog import BadCommand, BlockingClient, CallError, CallForbidden, Invocation, Level
+from raftlog import BlockingClient, CallError, CallForbidden, Invocation, Level
 from raftlog.extend import BlockingCalls, NotText, SqlScript, SqlStatement, printable
 from statemachines.cli_arguments import TextCommand, level_option
 from statemachines.sql import Blob, Rows, Sql, SqlError, Statement, Value
@@ -381,8 +381,8 @@ class LockingClient:
     def _acquire(self, writer: int) -> None:
         try:
             self._client.options(level=Level.LOCAL, deadline=_MAX_LOCK_WAIT).call(Sql.admit, writer)
-        except BadCommand, CallForbidden:
-            pass  # Nodes of earlier releases have no such query, and a role may allow writes only.
+        except CallForbidden:
+            pass  # A role may allow writes only.
         except CallError as error:
             # After the longest wait the command goes ahead: open transactions are validated when they commit.
             if not error.timed_out:

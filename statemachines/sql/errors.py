@@ -10,8 +10,7 @@ HEADER_PRAGMA_REJECTED = re.compile(
 )
 """Matches a node's error message for a rejected `user_version` or `application_id` pragma.
 
-Nodes of earlier releases send only this text, so clients must parse it. The group `unsupported` matches below
-feature level 7, and for a database other than `main`. Otherwise the pragma was rejected because it counts
+The group `unsupported` matches for a database other than `main`. Otherwise the pragma was rejected because it counts
 migrations.
 """
 

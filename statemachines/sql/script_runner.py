@@ -4,7 +4,6 @@ Each transaction becomes one command. Consecutive autocommit writes are batched 
 change their results.
 """
 
-import re
 import sqlite3
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
@@ -22,8 +21,6 @@ from statemachines.sql.transaction_steps import CHANGE_VERBS
 _READ_VERBS = ("select", "values", "explain", "pragma")
 _QUERY_REJECTED = "a query must not change anything"
 _FOREIGN_KEY_FAILED = "FOREIGN KEY"
-_REJECTED_BY_EARLIER_RELEASE = re.compile(r"PRAGMA \w*foreign_keys sets")
-_UPGRADE_ADVICE = "some nodes run an earlier release, which always checks foreign keys: upgrade them first"
 _SUSPEND_FOREIGN_KEYS = Statement("pragma foreign_keys = off")
 _DEFER_FOREIGN_KEYS = Statement("pragma defer_foreign_keys = on")
 _MAX_COMMAND_BYTES = 1_000_000
@@ -241,7 +238,7 @@ class ScriptRunner:
             answers = self._run_atomically(steps)
         except SqlError as error:
             if HEADER_PRAGMA_REJECTED.match(error.reason):
-                # The cluster is below feature level 7, or has migrations. The rest of a dump must still load.
+                # The pragma is for another database, or the class has migrations. The rest of a dump must still load.
                 self.notes.append(f"ignored, since it has no effect here: {texts[error.statement]}")
                 return self._run_steps([*steps[: error.statement], *steps[error.statement + 1 :]])
             raise self._rejection(steps, error) from error
@@ -271,7 +268,7 @@ class ScriptRunner:
                 "split them, or start a cluster from an SQLite file, with `raftlog backup import`",
                 -1,
             )
-        if SqlScript.rebuilds(statements):  # the explicit pragma makes older nodes reject the rebuild
+        if SqlScript.rebuilds(statements):
             return self._execute(steps, _SUSPEND_FOREIGN_KEYS)
         try:
             return self._execute(steps)
@@ -297,8 +294,6 @@ class ScriptRunner:
         try:
             answers = self._client.call(Sql.execute, [*request, *settings])
         except SqlError as error:
-            if _REJECTED_BY_EARLIER_RELEASE.match(error.reason):
-                raise SqlError(_UPGRADE_ADVICE, -1) from error
             raise SqlError(
                 error.reason, places.index(error.statement) if error.statement in places else -1
             ) from error

@@ -80,7 +80,7 @@ class Transaction(msgspec.Struct, array_like=True, frozen=True):
     def key_mode_in(self, db: Database) -> str:
         """Return the transaction's mode, or else that of the database."""
         mode = self.key_mode or db.default_key_mode
-        # A client or node of an earlier release turns foreign keys off without changing the mode.
+        # A logged transaction may have turned foreign keys off without changing the mode.
         return "" if mode == "on" and not self.foreign_keys else mode
 
 

@@ -265,7 +265,6 @@ def transactions(raftlog: Invocation, id: str | None) -> None:
 
 
 def _warn_of_undelivered(raftlog: Invocation, client: BlockingClient) -> None:
-    # Nodes of earlier releases have no spread topics, and lack the query `record_groups`.
     if raftlog.past is not None or not any(view.logs for view in client.call(Topics.topics)):
         return
     home = raftlog.machine_name(client, Topics)

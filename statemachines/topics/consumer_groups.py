@@ -67,7 +67,7 @@ class Committed(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Reader(msgspec.Struct, frozen=True, array_like=True):
-    """The consumer whose offsets a transaction commits. Older clients send only the group name."""
+    """The consumer whose offsets a transaction commits. Older Kafka clients send only the group name."""
 
     group: str
     member: str = ""

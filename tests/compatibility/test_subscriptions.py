@@ -1,4 +1,4 @@
-"""A watch of all shards works between release 0.3.0 and this one, in both directions."""
+"""A watch of all shards works between the previous release and this one, in both directions."""
 
 import subprocess
 from pathlib import Path
@@ -10,9 +10,6 @@ from tests.compatibility.releases import THIS_RELEASE, extract_previous_release
 from tests.support.processes import TIMEOUT
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
-
-RELEASE_0_3 = "e76ae3f95b447b3dbf99b4565e5c41186f88d20d"
-"""The last release that uses one connection per shard."""
 
 WATCHER = """
 import asyncio, sys
@@ -34,7 +31,7 @@ asyncio.run(main())
 
 @pytest.mark.parametrize("is_node_earlier", [True, False])
 def test_a_client_receives_all_shards_from_the_other_release(tmp_path: Path, is_node_earlier: bool) -> None:
-    earlier = extract_previous_release(tmp_path / "earlier", RELEASE_0_3)
+    earlier = extract_previous_release(tmp_path / "earlier")
     nodes, clients = (earlier, THIS_RELEASE) if is_node_earlier else (THIS_RELEASE, earlier)
     address, log = f"127.0.0.1:{reserve_ports(1)[0]}", tmp_path / "log"
     serve = (

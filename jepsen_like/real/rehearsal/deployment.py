@@ -7,7 +7,6 @@ import secrets
 import shutil
 import signal
 import ssl
-import sys
 from asyncio.subprocess import DEVNULL, PIPE, STDOUT
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
@@ -178,9 +177,7 @@ class Deployment:
             return (await self.administer("topics", "spread", "--shards", str(_RECORD_GROUPS)))[0] == 0
 
         await until("the sharded store is added", is_added)
-        # An earlier release cannot spread, and gets the same loads on ordinary topics.
-        if self._python == sys.executable or (await self.raftlog("topics", "spread", "--help"))[0] == 0:
-            await until("the topics are spread", is_spread)
+        await until("the topics are spread", is_spread)
         await self.archiver.start()
         await self.proxy.start()
 

@@ -15,7 +15,6 @@ from jepsen_like.real.rehearsal.report import Violation
 _DEFECT = re.compile(
     r"Traceback \(most recent call last\)|Fatal Python error|Exception ignored|never (retrieved|awaited)"
     r"|internal error"
-    r"|the front end could not respond"  # an internal error, as release 0.3.0 logs it
     r"|\[(alert|emerg)\]"  # nginx cannot start, or has lost a worker
 )
 _INTERNAL_ERRORS = re.compile(r"^raftlog_internal_errors_total(?:\{.*\})? (\S+)$", re.MULTILINE)

@@ -144,7 +144,7 @@ class _Archiver:
     async def run(self) -> Mark:
         await self._reporter.report()
         if (refused := self._context.errors.get("the cluster")) is not None:
-            raise ArchiveError(f"{refused}. Nodes of an earlier release cannot be archived")
+            raise ArchiveError(refused)
         async with asyncio.TaskGroup() as tasks:
             reporting = tasks.create_task(self._reporter.run())
             await self._separate_copy()
@@ -363,6 +363,8 @@ class Reporter:
     def _adopt_groups(self, response: ArchiveResponse) -> None:
         if response.group_changes <= self._group_changes:
             return
+        if not response.uses_placement and response.last_group < max(response.groups):
+            raise ArchiveError("a node runs an unsupported release: upgrade the nodes")
         context = self._context
         self._group_changes, self.groups = response.group_changes, frozenset(response.groups)
         context.uses_placement = response.uses_placement
@@ -378,10 +380,6 @@ class Reporter:
                 Topology.of_archive((*context.topology.splits, *splits)),
             )
             context.unused_groups = frozenset(id for ids in listed.unused_ids for id in range(*ids))
-        if not response.uses_placement:
-            # Earlier releases send no `last_group`. Each change is an add or a remove, and each add takes the next id.
-            added = (response.group_changes + len(response.groups) - 1) // 2
-            context.last_group = max(added, *response.groups)
 
     async def _send_report(self, address: str, report: ArchiveReport) -> ArchiveResponse | Exception:
         try:

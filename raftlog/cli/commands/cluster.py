@@ -341,7 +341,7 @@ async def _list_machines(cluster: LocalCluster, level: Level = Level.LINEARIZABL
                 directory = read_directory(client.options(deadline=_READ_SECONDS), level)
             except CallError:  # the first state machine may have halted, which must not end this command
                 directory = read_directory(client, Level.LOCAL)
-        return () if directory is None else directory.machines
+        return directory.machines
 
     try:
         return await asyncio.to_thread(read)

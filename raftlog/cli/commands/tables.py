@@ -79,9 +79,7 @@ def command(
 
 def _selected_groups(client: BlockingCalls, name: str) -> dict[int, str]:
     """Return the names of the groups that have the rows of a state machine or a shard, by id."""
-    if (directory := read_directory(client)) is None:
-        raise CommandFailed("the cluster's release has no tables")
-    topology = directory.topology
+    topology = read_directory(client).topology
     if not name and len(topology.machines) > 1:
         raise click.UsageError(f"choose a state machine with --machine: {topology.listing}")
     if not (groups := topology.with_keys(name or topology.machines[0].machine_name)):
@@ -131,9 +129,7 @@ def _rows_of(shard: str, calls: BlockingCalls, asked: PageQuery) -> Iterator[tup
         if page.problem:
             raise CommandFailed(page.problem, Exit.USAGE)
         if page.json_rows is None:
-            raise CommandFailed(
-                "the node runs an earlier release, which shows rows only in its console: upgrade it"
-            )
+            raise CommandFailed("the node runs an unsupported release: upgrade the node")
         yield from ((shard, row) for row in page.json_rows)
         if not page.next:
             return

@@ -14,7 +14,7 @@ from raftlog.cli.output import utc_date
 from raftlog.client.blocking import BlockingCalls, BlockingClient
 from raftlog.core.ids import Micros
 from raftlog.machine.builtin.timer_table import Timers
-from raftlog.machine.call_errors import BadCommand, CallError, CallForbidden
+from raftlog.machine.call_errors import CallError, CallForbidden
 from raftlog.machine.state_machine import TIMERS
 from raftlog.transport.client.consistency import Level
 from raftlog.util.text import printable
@@ -94,12 +94,9 @@ def _call_each[T](
         invocation.addresses(), tls=invocation.tls() or False, deadline=invocation.timeout
     ) as client:
         names = _selected_groups(client, invocation.machine)
-        omit_name = len(names) == 1 and not invocation.machine  # nodes of an earlier release reject a name
         for name in names:
             try:
-                results[name] = call((client if omit_name else client.machine(name)).options(machine=TIMERS))
-            except BadCommand as error:
-                raise CommandFailed("the cluster has no timers until all its members are upgraded") from error
+                results[name] = call(client.machine(name).options(machine=TIMERS))
             except CallForbidden:
                 raise
             except CallError as error:
@@ -115,11 +112,9 @@ def _call_each[T](
 def _selected_groups(client: BlockingCalls, name: str) -> list[str]:
     """Return the names of all groups, or of the named state machine's groups. Each shard has its own timers."""
     if not name:
-        directory = read_directory(client)
-        return [""] if directory is None else [each.name for each in directory.topology.groups if each.serves]
+        return [each.name for each in read_directory(client).topology.groups if each.serves]
     for level in (Level.LOCAL, Level.LINEARIZABLE):  # a local read may miss a new state machine
-        directory = read_directory(client, level)
-        if directory is not None and (groups := directory.topology.serving(name)):
+        if groups := read_directory(client, level).topology.serving(name):
             return [group.name for group in groups]
     return [choose_machine(client, name, "") or ""]  # explains why there is none
 

@@ -28,7 +28,7 @@ from raftlog.client.engine.pending_calls import (
     deliver_results,
 )
 from raftlog.client.engine.queues import CallQueues, CallsInFlight
-from raftlog.client.engine.retries import RetryQueue, drop_unknown_arguments, read_refusal, retryable_refusal
+from raftlog.client.engine.retries import RetryQueue, read_refusal, retryable_refusal
 from raftlog.client.engine.session import INQUIRY, SessionFamily, SessionKeeper
 from raftlog.client.engine.witnessed_reads import WitnessedReads
 from raftlog.client.options import EngineOptions
@@ -657,15 +657,6 @@ class Engine:
                 self._retry(call, Refusal(read_refusal(result.body).reason, None, 1))
                 return
             result = final
-        if (
-            kind is Kind.BAD_COMMAND
-            and self._may_send_anew(call)
-            and drop_unknown_arguments(call, read_refusal(result.body))
-        ):
-            self._sessions.release_sequences([call])
-            call.uncertain = False
-            self._retry_later(call, 1e-6)
-            return
         if kind is Kind.FAULT:
             connection.record_success()
         # An unknown outcome is final unless resending the call is safe.
@@ -735,13 +726,6 @@ class Engine:
         ):
             if isinstance(body := adaptation.rewrite(call.body), bytes):
                 call.rewrite(body, adaptation.method)
-
-    def _may_send_anew(self, call: PendingCall) -> bool:
-        """Return whether another command may replace a command that a node of release 0.5.0 has logged as malformed.
-
-        A pipeline would lose its order, and an idempotency key keeps its first result.
-        """
-        return self._queues.in_session(call) and not self.ordered
 
     # Other groups.
 

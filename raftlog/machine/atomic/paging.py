@@ -70,7 +70,7 @@ class TablePage(msgspec.Struct):
     """The cursor of the following page; empty on the last page."""
     problem: str = ""
     json_rows: list[JsonRow] | None = None
-    """None unless the query has `as_json`. Release 0.5.0 ignores that field, and `stop` and `limit` too."""
+    """None unless the query has `as_json`."""
 
     @classmethod
     def decode_result(cls, body: bytes) -> TablePage:

@@ -42,8 +42,8 @@ C = TypeVar("C", Command, Query)
 class SignatureCheck:
     """Compares the signatures that one group's callers declare with those of the class that will run their calls.
 
-    `raftlog.machine.call_signatures` describes the protocol. A call without a declaration comes from an earlier
-    release or another language. Its unknown fields may hold mere defaults, so they are ignored, with a notice.
+    `raftlog.machine.call_signatures` describes the protocol. A call without a declaration comes from a client in
+    another language. Its unknown fields may hold mere defaults, so they are ignored, with a notice.
     """
 
     def __init__(self, raft: Raft, applier: Applier, is_in_force: Callable[[], bool]) -> None:

@@ -244,12 +244,8 @@ class Placer:
                 sizes[replica.group] = max(replica.size, sizes.get(replica.group, 0))
                 if replica.has_leader:
                     led.add(replica.group)
-                if (placement := listed.placement_of(replica.group)) is None:
-                    continue
-                # An earlier release does not say whether it leads. The preferred leader usually does.
-                is_assumed = replica.leads_in is None and replica.has_leader and placement.leader == node.id
-                if replica.leads_in or is_assumed:
-                    claim = replica.leads_in or 0, node.id
+                if replica.leads_in and listed.placement_of(replica.group) is not None:
+                    claim = replica.leads_in, node.id
                     leaders[replica.group] = max(claim, leaders.get(replica.group, claim))
         leading = {group: node for group, (_, node) in leaders.items()}
         return self._progress.annotate(ClusterState(listed, nodes, sizes, frozenset(led), leading))

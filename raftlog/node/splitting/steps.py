@@ -98,7 +98,7 @@ def finish(listed: GroupList, split: Split, now: Micros) -> GroupList:
 
 
 def repair_names(listed: GroupList) -> GroupList:
-    """Restore the numbers in the names of attached groups, which release 0.4.0 drops at the end of any split."""
+    """Restore the numbers in the names of attached groups, which a stored list may lack after a split."""
     groups = (
         replace(group, name=shard_name(group.machine_name, group.shard)) if group.is_attached else group
         for group in listed.groups

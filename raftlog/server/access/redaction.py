@@ -45,7 +45,7 @@ def visible_status(status: pb.StatusReply, rights: Rights) -> pb.StatusReply:
                 f"it reports {condition.name}{place * condition.HasField('group')}: {_WITHHELD}"
             )
         sentences[original] = condition.sentence
-    # An earlier release sends sentences without conditions.
+    # A sentence of unknown origin is withheld too.
     impairments = (sentences.get(each, f"it is impaired: {_WITHHELD}") for each in status.impairments)
     visible.impairments[:] = list(dict.fromkeys(impairments))
     _withhold(visible.splits, "problem")

@@ -18,22 +18,24 @@ import msgspec
 
 from raftlog.core.entry import MAX_COMMANDS, Command
 from raftlog.core.ids import META_GROUP, GroupId, Term
+from raftlog.core.split import replacing_split
 from raftlog.core.witnesses import Witnesses
 from raftlog.machine.call_signatures import check_declarations
 from raftlog.machine.event import Position
 from raftlog.machine.leader_view import QueryCaller
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.split_risks import GROUP_NUMBERS
-from raftlog.machine.state_machine import MACHINE
+from raftlog.machine.split_routing import WAS_SPLIT
+from raftlog.machine.state_machine import GROUPS, MACHINE
 from raftlog.node import Node
 from raftlog.node.applying.queries import SLICE_BYTES, Answer, Answers, LateResult
+from raftlog.node.remote_view import REPLICA_VIEW
 from raftlog.node.watch_memory import Outbox
 from raftlog.server.access import AccessRole, Permit
 from raftlog.server.services.dispatcher import Dispatcher, Forwarder
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.server.services.responses import pack_frames, too_large
 from raftlog.server.services.routing import is_placed, name_of
-from raftlog.server.services.sealed_calls import sealed_rejections
 from raftlog.transport.client.consistency import Level, LevelKind
 from raftlog.transport.client.frames import (
     MISROUTED,
@@ -44,6 +46,7 @@ from raftlog.transport.client.frames import (
     Query,
     ReplyRun,
     Report,
+    Routing,
     count_rows,
     decode_client_frame,
     decode_commands,
@@ -219,10 +222,7 @@ class ClientStream:
         self._calls += calls
         self._bytes += received.size
         if (rejection := self._checks.frame_refusal(frame, calls)) is not None:
-            results = dict.fromkeys(range(calls), rejection)
-            if rejection is MISROUTED and self._node.machines.listed.topology.is_parent(frame.group):
-                results |= self._checks.removed_parent_refusals(received, commands)
-            self._answer(received, frame.first_call, list(results.values()))
+            self._answer(received, frame.first_call, [rejection] * calls)
             return
         self._presence.record(frame)
         if frame.session:
@@ -609,15 +609,6 @@ class CallChecks:
             self.misrouted.add(group)
         return refused
 
-    def removed_parent_refusals(
-        self, received: ReceivedFrame, commands: Sequence[Command]
-    ) -> dict[int, Result]:
-        """Return a sealed parent's results in place of a removed parent. Only a writer's commands are decoded."""
-        child = self._node.machines.listed.topology.heirs(received.group)[0]
-        refused = self._dispatcher.rejections(child, AccessRole.WRITE, commands, self._permit, received.size)
-        admitted = {position: call for position, call in enumerate(commands) if position not in refused}
-        return sealed_rejections(self._node, received.group, received.routing, admitted)
-
     def command_refusals(self, received: ReceivedFrame, commands: Sequence[Command]) -> dict[int, Result]:
         """Return error results for the commands that must not enter the log, by position."""
         try:
@@ -645,9 +636,12 @@ class CallChecks:
     ) -> dict[int, Result]:
         """Return error results for the calls that are too large, are not allowed, or cannot follow a split."""
         refused = self._dispatcher.rejections(received.group, role, calls, self._permit, received.size)
-        if self._node.machines.listed.splits and self._node.is_sealed(received.group):
-            admitted = {position: call for position, call in enumerate(calls) if position not in refused}
-            refused |= sealed_rejections(self._node, received.group, received.routing, admitted)
+        splits, group = self._node.machines.listed.splits, received.group
+        # A client that has named the group cannot find its children, so its calls must not wait for them.
+        is_bound = splits and received.routing == Routing.GIVEN and self._node.is_sealed(group)
+        if is_bound and replacing_split(splits, group) is not None:
+            positions = (at for at, call in enumerate(calls) if call.machine not in (GROUPS, REPLICA_VIEW))
+            return dict.fromkeys(positions, WAS_SPLIT) | refused
         return refused
 
 

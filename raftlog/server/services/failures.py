@@ -114,7 +114,7 @@ def classify(
         case MachineFault() if is_query or error.rolled_back:
             return CallFailure(FailureKind.FAULT, str(error))
         case MachineFault() if rolls_back(machine) and error.refusal.reason == UNEXPLAINED_FAULT:
-            # An earlier release has produced the result, or an earlier version of the class.
+            # The result is a stored one that gives no reason, or comes from an earlier version of the class.
             return CallFailure(FailureKind.FAULT, str(error), "unknown")
         case _:
             return CallFailure(FailureKind.FAULT, str(error), "no" if is_query else "yes")

@@ -31,7 +31,6 @@ from raftlog.server.services.routing import end_of_parent, is_placed, name_of
 from raftlog.server.services.withheld_events import visible_events
 from raftlog.storage import DiskError
 from raftlog.transport.client.frames import (
-    FULL,
     PROTOCOL_VERSION,
     SHARDED,
     SPLIT,
@@ -259,7 +258,7 @@ class EventService:
                 "the state machine of this group emits nothing: its class declares no events with emits=",
             )
         if not has_room:
-            reason = f"{FULL}{self.max_subscribers} subscribers"
+            reason = f"this node already has {self.max_subscribers} subscribers"
             return ShardEvents(group, BEGINNING, refusal=reason, elsewhere=True, full=True)
         return None
 

@@ -42,8 +42,6 @@ SPLIT = (
     "state machine, with a client of the nodes' release"
 )
 """The refusal that follows a parent's last event. Clients compare the text, so it must never change."""
-FULL = "this node already has "
-"""The start of the refusal at the limit of subscribers. Earlier releases send only the text, without `full`."""
 NO_REPLICA = "this node has no current replica of "
 """The start of the refusal of a placed group that is on other nodes. Clients compare the text."""
 
@@ -52,11 +50,11 @@ class Routing(IntEnum):
     """How a client chose the group that a frame is addressed to."""
 
     GIVEN = 0
-    """The application named the group, or the client's release predates multiple groups."""
+    """The application named the group."""
     ASSUMED = 1
     """The client assumes that the cluster has a single state machine."""
     IGNORING_SPLITS = 2
-    """The client looked the group up in the directory, and its release predates splits."""
+    """The client looked the group up in the directory, and does not follow splits. Rejected once a split has begun."""
     BY_DIRECTORY = 3
     """The client looked the group up in the cluster's directory of state machines, and follows splits."""
 
@@ -72,10 +70,7 @@ class Query(msgspec.Struct, frozen=True, array_like=True):
     bound: int = 0
     """The parameter of the consistency level (see `Level.bound`)."""
     seen: int | None = None
-    """Makes the query a poll: the node holds it until the result has another digest (`watching`).
-
-    Earlier releases ignore this field, and respond at once.
-    """
+    """Makes the query a poll: the node holds it until the result has another digest (`watching`)."""
 
 
 ReplyRun: TypeAlias = tuple[int, Sequence[Result]]
@@ -110,7 +105,7 @@ class ClientFrame(msgspec.Struct, frozen=True, kw_only=True):
     witnesses: bytes = b""
     """The encoded `Witnesses` that the client probes for this frame's linearizable queries, if any."""
     probe: bytes = b""
-    """An encoded `Probe`, in a frame without calls. Earlier releases take such a frame for a ping."""
+    """An encoded `Probe`, in a frame without calls."""
     signatures: bytes = b""
     """The signatures of the methods that the frame calls (`raftlog.machine.call_signatures`)."""
 
@@ -283,7 +278,7 @@ class SubscribeFrame(msgspec.Struct, frozen=True, kw_only=True):
     emitter_of: tuple[str, ...] = ()
     """Event classes that select the state machine which emits them. Used if `machine` is empty; overrides `group`."""
     shards: bytes = b""
-    """A MessagePack array of groups, each with its start position. Overrides `group`, except in earlier releases."""
+    """A MessagePack array of groups, each with its start position. Overrides `group` and `start`."""
 
 
 class ShardEvents(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -316,7 +311,7 @@ class EventsFrame(msgspec.Struct, frozen=True, kw_only=True):
     members: tuple[str, ...] = ()
     """The client addresses of all members. Sent only in a stream's first frame and after a membership change."""
     group: GroupId = GroupId(0)
-    """The group that emitted the events. With the refusal `SHARDED`, the group of shard 0; 0 in earlier releases."""
+    """The group that emitted the events. With the refusal `SHARDED`, the group of shard 0."""
     full: bool = False
     """Whether the node rejects the subscription because of its limit of subscribers."""
     shards: bytes = b""

@@ -9,7 +9,7 @@ from raftlog.machine.result import Kind, Result, refusal
 POLL_SECONDS: Final = 4.0
 """The max time for which a node holds a poll, unless its query is still running."""
 REPEAT_SECONDS: Final = 0.25
-"""The pause between polls that a node answers at once with the same result, as earlier releases do."""
+"""The pause between polls that a node answers at once with the same result."""
 NOTHING: Final = 0
 """The digest of a watcher without a result, which gets the current result."""
 UNCHANGED: Final = Result(Kind.OK, b"\xc1")

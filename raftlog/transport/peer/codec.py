@@ -38,7 +38,7 @@ _NAMES = {
     "sender": "from_node",
     "to": "to_node",
 }
-"""Struct field names mapped to their names in raft.proto, which keeps the names of the first release."""
+"""Struct field names mapped to their names in raft.proto."""
 _FORWARD = StructCodec(Forward, pb.Forward)
 _FORWARD_REPLY = StructCodec(ForwardReply, pb.ForwardReply)
 _PULSES = StructCodec(Pulses, pb.Pulses)

@@ -398,22 +398,18 @@ def range_(
     Control characters and non-text bytes are escaped as in Python. Use `get` or --json for the exact bytes.
     """
     with raftlog.connect(KeyValue) as client:
-        if folders or keys_only or reverse or at is not None:
-            options: dict[str, Any] = {
-                "separator": "/" * folders,
-                "limit": limit,
-                "reverse": reverse,
-                "keys_only": keys_only,
-            }
-            if at is None:
-                page = client.at(level).call(KeyValue.list_keys, prefix, after=after, **options)
-            else:
-                page = listing_as_of(client.at(level), prefix, at, after, options)
-                at = page.version
-            entries, names, after = list[Entry | Item](page.entries), page.folders, page.after
-        else:  # nodes of earlier releases have only `scan`
-            scanned = client.at(level).call(KeyValue.scan, prefix, after=after, limit=limit)
-            entries, names, after = list(scanned.items), (), scanned.after
+        options: dict[str, Any] = {
+            "separator": "/" * folders,
+            "limit": limit,
+            "reverse": reverse,
+            "keys_only": keys_only,
+        }
+        if at is None:
+            page = client.at(level).call(KeyValue.list_keys, prefix, after=after, **options)
+        else:
+            page = listing_as_of(client.at(level), prefix, at, after, options)
+            at = page.version
+    entries, names, after = page.entries, page.folders, page.after
     rows = {item.key: item.value for item in entries} | dict.fromkeys(names)
     lines = [as_line(key, rows[key]) for key in sorted(rows, reverse=reverse)]
     listing = {"items": list(map(_item_as_json, entries)), "after": after} | (

@@ -39,7 +39,7 @@ from statemachines.sql.dbapi.transaction import (
     run_autocommit,
 )
 from statemachines.sql.dump import dump
-from statemachines.sql.errors import Locked, Writes
+from statemachines.sql.errors import Locked
 from statemachines.sql.machine import Sql
 from statemachines.sql.transaction_steps import CHANGE_VERBS, OFF, Step, StepAnswer, parse_foreign_keys
 from statemachines.sql.values import Value
@@ -752,8 +752,6 @@ class Connection:
             answer = self._client.call(
                 Sql.ask, new_transaction(foreign_keys=True), Step("pragma default_foreign_keys")
             )
-        except Writes:  # the node runs an earlier release
-            return True
         except CallError as error:
             raise to_operational_error(error) from error
         self._has_read_default = answer.rows != [["off"]]

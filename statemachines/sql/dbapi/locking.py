@@ -11,7 +11,7 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from raftlog import BadCommand, CallError, CallForbidden, Level
+from raftlog import CallError, CallForbidden, Level
 from raftlog.extend import BlockingCalls
 from statemachines.sql.errors import LOCKED, NotLeading
 from statemachines.sql.machine import Sql
@@ -121,8 +121,8 @@ class ClientLock:
                 client.call(Sql.transact, Transaction(self.transaction.id, 0, purpose="release"), [])
 
     def _ask(self, *, shared: bool, wants_lease: bool) -> bool:
-        # Nodes of early releases have no such query, and a client may be allowed to write but not to read.
-        with suppress(BadCommand, CallForbidden):
+        # A client may be allowed to write but not to read.
+        with suppress(CallForbidden):
             return self.request(partial(self._send_query, shared, wants_lease), shared=shared)
         return False
 
@@ -131,10 +131,7 @@ class ClientLock:
         options = StepOptions(
             needs_leader=needs_leader, max_wait=self.transaction.max_wait, has_leader_lock=not needs_leader
         )
-        try:
-            return client.call(Sql.acquire_write_lock, id, options, shared, wants_lease)
-        except BadCommand:  # the node runs an earlier release, where only a statement acquires the whole lock
-            return shared and client.call(Sql.admit, id, wants_lease, needs_leader)
+        return client.call(Sql.acquire_write_lock, id, options, shared, wants_lease)
 
     def _at_leader(self, send: Callable[[bool], T], shared: bool) -> T:
         if self._state != "forwarded":
@@ -148,7 +145,7 @@ class ClientLock:
         if self._clock() >= self._forwarded_at + _RENEWAL_SECONDS:
             # The command follows the earlier holders' commits in the log, so the next statement sees those commits.
             request = msgspec.structs.replace(self.transaction, purpose="share" if shared else "lock")
-            with suppress(BadCommand, CallForbidden):
+            with suppress(CallForbidden):
                 self.client.call(Sql.transact, request, [])
             self._state, self._forwarded_at = "forwarded", self._clock()
         return send(False)

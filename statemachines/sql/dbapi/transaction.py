@@ -15,7 +15,7 @@ from typing import Literal, NoReturn, TypeVar
 
 import msgspec
 
-from raftlog import BadCommand, CallError, CallFailed, Level, MachineError, Method
+from raftlog import CallError, CallFailed, Level, MachineError
 from raftlog.extend import BlockingCalls, SqlStatement
 from statemachines.sql.dbapi.errors import Conflict, raise_failure, to_operational_error
 from statemachines.sql.dbapi.locking import ClientLock
@@ -334,9 +334,10 @@ class ClientTransaction:
                 keeps_lock=True,
             )
             try:
-                return self._call_step(client, Sql.run_step, *statement, options)
-            except BadCommand:  # the node runs an earlier release
-                return self._call_step(client, Sql.step, *statement), False
+                return client.call(Sql.run_step, *statement, options)
+            except StepsNeeded:
+                self._upload_parts()
+                return client.call(Sql.run_step, *statement, options, self._steps, self._parts)
 
         # After an error or a cancellation, the rollback confirms nothing: it would wait again, and hide that error.
         self._pop_unconfirmed()
@@ -354,14 +355,6 @@ class ClientTransaction:
         if was_unconfirmed := self._speculation == "unconfirmed":
             self._speculation = "allowed"
         return was_unconfirmed
-
-    def _call_step(self, client: BlockingCalls, query: Method[..., ..., T], *arguments: object) -> T:
-        """Call `Sql.step` or `Sql.run_step`, and repeat the query with the earlier statements if the node asks."""
-        try:
-            return client.call(query, *arguments)
-        except StepsNeeded:
-            self._upload_parts()
-            return client.call(query, *arguments, self._steps, self._parts)
 
     def commit(self) -> None:
         """Commit the transaction.

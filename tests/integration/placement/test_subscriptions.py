@@ -6,7 +6,7 @@ from random import Random
 import msgspec
 import pytest
 
-from raftlog import NOW, Position, TooManySubscribers
+from raftlog import NOW, Position, SubscriptionRefused, TooManySubscribers
 from raftlog.server.services import EventService, subscriptions
 from raftlog.testing.client_link import SimDialer
 from raftlog.transport.client.frames import (
@@ -63,23 +63,9 @@ def test_a_subscription_has_one_stream_per_node_that_it_needs(services, replicas
 
 
 @pytest.mark.parametrize("seed", few(range(1, 8), 1, sample=2))
-def test_every_event_arrives_once_while_nodes_crash_and_shards_move(monkeypatch, seed):
-    """The model is the list of acknowledged keys. With odd seeds, one node acts like an earlier release."""
-    random, decode = Random(seed), subscriptions._decode_request
-    serve, earlier = EventService.serve_link, set()
-
-    async def serve_link(service, link, permit=None, client=""):
-        if service._node.replica(0).raft.state.node in earlier:
-            receive = link.receive
-
-            async def without_shards():
-                frame = await receive()
-                return frame and encode_subscribe_frame(msgspec.structs.replace(decode(frame), shards=b""))
-
-            link.receive = without_shards
-        await serve(service, link, permit)
-
-    monkeypatch.setattr(EventService, "serve_link", serve_link)
+def test_every_event_arrives_once_while_nodes_crash_and_shards_move(seed):
+    """The model is the list of acknowledged keys."""
+    random = Random(seed)
 
     async def follow(client, prefix: str, pause: float, seen: list) -> None:
         start = Position(1)
@@ -91,7 +77,6 @@ def test_every_event_arrives_once_while_nodes_crash_and_shards_move(monkeypatch,
                 start = Position.parse(str(events.position))
 
     async def scenario(world):
-        earlier.update([world.hosts[1].id] * (seed % 2))
         await add_placed(world, "kv", KeyValue, shards=5, replicas=3)
         written, seen = [], {("", 0.0): [], ("a", 0.0): [], ("", 0.05): []}
         async with client_of(world, "c", deadline=60) as client:
@@ -119,6 +104,21 @@ def test_every_event_arrives_once_while_nodes_crash_and_shards_move(monkeypatch,
             assert sorted(keys) == sorted(key for key in written if key.startswith(prefix))
 
     run_cluster(scenario, seed=seed, nodes=4)
+
+
+def test_a_node_that_ignores_the_list_of_shards_fails_the_subscription(monkeypatch):
+    decode = subscriptions._decode_request
+    monkeypatch.setattr(
+        subscriptions, "_decode_request", lambda frame: msgspec.structs.replace(decode(frame), shards=b"")
+    )
+
+    async def scenario(world):
+        await add_placed(world, "kv", KeyValue, shards=2)
+        async with client_of(world, "c") as client, client.subscribe(Changed, start=Position(1)) as events:
+            with pytest.raises(SubscriptionRefused, match="unsupported release"):
+                await anext(events)
+
+    run_cluster(scenario)
 
 
 @pytest.mark.parametrize("shards, replicas", [(0, 3), (0, 1), (3, 3), (3, 1)])

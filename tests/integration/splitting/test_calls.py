@@ -265,7 +265,7 @@ async def test_a_repeated_command_that_now_spans_shards_gets_its_stored_result(w
 
 
 @cluster_test()
-async def test_a_removed_parent_does_not_reroute_an_earlier_release_into_all_shards(world):
+async def test_a_client_that_ignores_splits_is_rejected_and_not_routed_into_all_shards(world):
     parents = await add_placed(world, "scores", Scores, shards=2)
     async with client_of(world, "c", session_ttl=3600) as client:
         await for_all(client, Scores.add)
@@ -274,8 +274,9 @@ async def test_a_removed_parent_does_not_reroute_an_earlier_release_into_all_sha
         await split_machine(world, "scores", 4, keep_parents=1)
         await until(lambda: len(group_list(world).groups) == 4, 60, interval=0.1)
         await asyncio.sleep(1)
-        with pytest.raises(CallFailed, match="cannot follow the split"):
+        with pytest.raises(CallFailed, match="cannot follow splits"):
             await client.call_all_shards(Scores.add_to_all)
+    async with client_of(world, "d") as client:
         assert await for_all(client, Scores.add) == {2}
 
 

@@ -8,10 +8,9 @@ import pytest
 
 from raftlog import Machine, command
 from raftlog.core.entry import Command
-from raftlog.core.split import KEEP_PARENTS, running_split
+from raftlog.core.split import running_split
 from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.machine.calls import encode_call
-from raftlog.machine.directory import MachineDirectory
 from raftlog.machine.naming import spec_of_class
 from raftlog.machine.seal import SEALED
 from raftlog.machine.state_machine import MACHINE
@@ -141,21 +140,6 @@ async def test_a_state_machine_on_all_nodes_is_placed_while_it_serves(world):
     await wait_until_balanced(world)
     assert len(hosts_of(world, group)) == 5
     assert await visit(world) == [11] * len(USERS)
-
-
-@pytest.mark.parametrize("keep_parents, groups", [(KEEP_PARENTS, 6), (1, 4)])
-@cluster_test()
-async def test_earlier_releases_do_not_take_former_shards_for_removed(world, keep_parents, groups):
-    parents = await add_placed(world, "visits", Visits, shards=2)
-    children = await split_machine(world, "visits", 4, keep_parents=keep_parents)
-    await until(lambda: len(group_list(world).groups) == groups, 60, interval=0.1)
-    await asyncio.sleep(1)
-    directory = leader_of(world).node.machines.directory
-    sent = msgspec.msgpack.decode(directory.encode(), type=MachineDirectory)
-    earlier = MachineDirectory(sent.machines, sent.changes)
-    assert all(map(earlier.of_group, parents))
-    assert [shard.group for shard in earlier.groups_of_class("Visits")] == children
-    assert MachineDirectory.decode(directory.encode()) == directory
 
 
 class Home(Machine):

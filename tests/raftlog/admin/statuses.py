@@ -17,7 +17,7 @@ def answers_of(groups, *, down=(), uncounted={}, silent=()):  # noqa: B006
     ]
     answers = {}
     for node in nodes:
-        reply = StatusReply(node_id=node, cluster_id=7, name=f"n{node}", machines=machines)
+        reply = StatusReply(node_id=node, cluster_id=7, name=f"n{node}", machines=machines, why_not_ready="")
         for group, (voters, outgoing) in enumerate(groups):
             if node in (ids := sorted({*voters, *outgoing})):
                 leader = next((voter for voter in voters if voter not in down), 0)

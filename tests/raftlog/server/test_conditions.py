@@ -2,7 +2,6 @@
 
 from unittest.mock import Mock
 
-from raftlog.admin import StatusReply
 from raftlog.admin.status import cluster_warnings, node_values
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.calls import encode_call
@@ -81,8 +80,3 @@ def test_impairments_repeat_no_sentence_and_omit_a_standby():
     assert impairments([*conditions, Condition(Problem.CODE_NOT_IN_FORCE, "it stands by")]) == (
         "its disk hangs",
     )
-
-
-def test_the_conditions_of_an_earlier_release_have_only_sentences():
-    [node] = node_values({"a:1": StatusReply(impairments=["its disk is full"])})
-    assert node["conditions"] == [{"name": None, "sentence": "its disk is full", "group": None}]

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from raftlog import BadCommand, CallError, CallFailed, CallForbidden, Level
+from raftlog import CallFailed, CallForbidden, Level
 from raftlog.extend import AnswerLater
 from raftlog.machine.call_errors import DEADLINE_PASSED
 from statemachines.sql import dbapi
@@ -66,8 +66,7 @@ def test_a_write_that_waits_too_long_is_sent_without_the_lock(client: ShellClien
     assert values(connect(client)) == [1]
 
 
-@pytest.mark.parametrize("error", [BadCommand, CallForbidden])
-def test_a_write_is_sent_if_the_lock_cannot_be_requested(client: ShellClient, error: type[CallError]) -> None:
-    client.admit_error = error("Sql.admit: rejected")
+def test_a_write_is_sent_if_the_lock_cannot_be_requested(client: ShellClient) -> None:
+    client.admit_error = CallForbidden("Sql.admit: rejected")
     run(client, "insert into t (n) values (1)")
     assert values(connect(client)) == [1]

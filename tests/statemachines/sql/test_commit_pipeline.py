@@ -1,17 +1,13 @@
 """Writers that build on queued commits, with a leader whose log the test controls."""
 
-import sqlite3
-
 import pytest
 
-from raftlog import BadCommand
 from raftlog.extend import AnswerLater
-from raftlog.machine.result import Refusal
 from statemachines.sql import Sql, Statement, dbapi
 from statemachines.sql.commit_pipeline import MAX_EXECUTIONS
 from statemachines.sql.errors import NotLeading
-from tests.statemachines.sql.in_process_client import LocalClient, connect
-from tests.statemachines.sql.support import SCHEMA, Leader
+from tests.statemachines.sql.in_process_client import connect
+from tests.statemachines.sql.support import Leader
 
 
 @pytest.fixture(params=["file", "memory"])
@@ -151,20 +147,3 @@ def test_a_client_that_reaches_only_a_follower_can_write(leader):
     with pytest.raises(NotLeading):
         leader.call(Sql.admit, 1, False, True)
     assert (leader.insert("a"), leader.names()) == (1, "a")
-
-
-def test_transactions_work_on_nodes_of_an_earlier_release():
-    class Earlier(LocalClient):
-        def call(self, method, *args):
-            if method is Sql.run_step:
-                raise BadCommand("Sql.run_step", Refusal("no such method"))
-            return super().call(method, *args)
-
-    connection = connect(client := Earlier())
-    connection.executescript(SCHEMA)
-    connection.execute("insert into owner values (2)")
-    client.machine.db.kept = None
-    with pytest.raises(sqlite3.IntegrityError):
-        connection.execute("insert into owner values (2)")
-    connection.commit()
-    assert connection.execute("select * from owner").fetchall() == [(1,), (2,)]

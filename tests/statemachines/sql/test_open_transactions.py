@@ -177,18 +177,6 @@ def test_an_autocommit_write_that_fails_releases_the_lock(client: LocalClient) -
     assert connect(client).execute("update t set n = 0").rowcount == 2
 
 
-def test_autocommit_writes_work_on_nodes_of_earlier_releases(
-    client: LocalClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def call(method: object, *args: object) -> object:
-        if method is Sql.admit:
-            raise BadCommand("Sql.admit", Refusal("no such method"))
-        return LocalClient.call(client, method, *args)
-
-    monkeypatch.setattr(client, "call", call)
-    assert connect(client, isolation_level=None).execute("update t set n = 0").rowcount == 2
-
-
 def test_a_rollback_leaves_the_queue_even_if_no_statement_has_returned(client: LocalClient) -> None:
     first, second = connect(client), connect(client)
     first.execute("update t set n = 0")

@@ -12,7 +12,6 @@ from jepsen_like.real.rehearsal.monitor import LogReader, internal_errors
     [
         'level=error event="Error handling request" exception="Traceback (most recent call last):\\n  File"',
         'level=error event="internal error" entrance=http',
-        'level=info event="the front end could not respond, and closed a connection" error="RuntimeError"',
         "Fatal Python error: Segmentation fault",
         'level=error event="Task exception was never retrieved"',
         "2026/01/01 12:00:00 [alert] 7#7: worker process 8 exited on signal 11",

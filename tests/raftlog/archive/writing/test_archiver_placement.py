@@ -159,7 +159,7 @@ async def test_a_removal_during_a_move_keeps_the_tails_of_both_replicas(world, t
 
 
 @cluster_test()
-async def test_earlier_releases_are_kept_out_once_the_cluster_uses_placement(world, tmp_path):
+async def test_an_unsupported_archiver_is_rejected_once_the_cluster_uses_placement(world, tmp_path):
     identity, nodes = tmp_path / "archive.json", world.operator()
     await run_once(world, tmp_path)
     before = json.loads(identity.read_text())

@@ -148,8 +148,8 @@ def test_during_an_upgrade_the_release_of_each_node_is_named() -> None:
     def node(name: str, build: str) -> StatusReply:
         return StatusReply(name=name, client_address=f"{name}:1", version="0.2.0", build=build)
 
-    mixed = render_table({"a:1": node("n1", "aa"), "b:1": node("n2", ""), "c:1": node("n3", "aa")})
-    assert "n2: raftlog 0.2.0, an earlier build; n1, n3: raftlog 0.2.0, build aa" in mixed[-1]
+    mixed = render_table({"a:1": node("n1", "aa"), "b:1": node("n2", "bb"), "c:1": node("n3", "aa")})
+    assert "n2: raftlog 0.2.0, build bb; n1, n3: raftlog 0.2.0, build aa" in mixed[-1]
     assert len(render_table({"a:1": node("n1", "aa"), "b:1": node("n2", "aa")})) == 3
 
 

@@ -334,21 +334,6 @@ def test_json_may_have_removed_parts_and_a_standby_does_not_reject_for_good_what
     run(scenario)
 
 
-def test_an_unused_parameter_does_not_fail_at_nodes_that_ignore_signatures() -> None:
-    async def scenario(world) -> None:
-        for host in world.hosts:  # as in release 0.5.0
-            host.node.stamp = lambda group, commands, signatures: commands
-            host.node.check_queries = lambda group, queries, signatures: (queries, {})
-        async with client_of(world, "caller") as client:
-            for method in (New.pay, New.quote):
-                assert await client.call(method, [NewPayment(1)]) == DEFAULTS[Old]
-                with pytest.raises(BadCommand, match="got 2 arguments"):
-                    await client.call(method, [NewPayment(2)], "small")
-        assert list(machine_of(leader_of(world)).seen) == [1]
-
-    run(scenario)
-
-
 def test_a_renamed_method_is_called_by_its_alias_with_the_arguments_of_that_name() -> None:
     class Renamed(Base):
         name = "Till"

@@ -43,7 +43,7 @@ def test_a_status_keeps_every_problem_and_only_the_readable_texts(roles, expecte
     sentences = {name: f"{name} ROW" for name in QUOTING} | {"disk_full": "DISK", "front_end": "TOPIC"}
     status = pb.StatusReply(
         conditions=[pb.Condition(name=name, sentence=text) for name, text in sentences.items()],
-        impairments=[*sentences.values(), "ROW of an earlier release"],
+        impairments=[*sentences.values(), "ROW without a condition"],
         handlers=[pb.HandlerStatus(machine="shop.1", error="EVENT")],
         splits=[pb.SplitStatus(problem="ROW"), pb.SplitStatus()],
         archives=[pb.ArchiveStatus(trouble="ROW")],

@@ -142,7 +142,7 @@ class AdminRequests:
                 catalog = msgspec.msgpack.encode({"put": [None, None], values.text(): values.junk()})
                 return values.pick(b"", b"", catalog, values.binary(), msgspec.msgpack.encode(values.junk()))
             case field.TYPE_BOOL, name:
-                return values.chance(0.9 if name == "knows_placement" else 0.3)
+                return values.chance(0.9 if name == "knows_splits" else 0.3)
             case field.TYPE_DOUBLE, _:
                 return values.pick(*FLOATS)
             case field.TYPE_SINT64, _:

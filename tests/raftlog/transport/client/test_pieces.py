@@ -1,4 +1,4 @@
-"""Frames of any size arrive unchanged, also at an end of an earlier release."""
+"""Frames of any size arrive unchanged, also at an end that accepts no pieces."""
 
 import asyncio
 from random import Random
