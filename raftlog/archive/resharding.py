@@ -313,7 +313,7 @@ def _read_state(file: Path, group: GroupId, workspace: Workspace) -> tuple[Manif
 def _first_head(head: SnapshotHead, listed: GroupList) -> SnapshotHead:
     """Return group 0's head with the new list, and with a seal if the group is a parent."""
     if head.seal is None and (split := replacing_split(listed.splits, META_GROUP)) is not None:
-        assert head.versions is not None, "only the first release wrote no versions"
+        assert head.versions is not None, "only snapshots of level 1 have no versions"
         seal = Seal(split.cluster, 0, head.at, head.log_time, head.versions, head.versions.command_version)
         head = replace(head, seal=seal)
     return replace(head, groups=listed)

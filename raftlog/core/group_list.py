@@ -129,7 +129,7 @@ class GroupList(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, d
 
     @property
     def has_derived_groups(self) -> bool:
-        """Whether there are splits or attached groups, which releases before feature level 9 would misread."""
+        """Whether there are splits or attached groups, which need feature level 9."""
         return bool(self.splits) or any(group.is_attached for group in self.groups)
 
     @property

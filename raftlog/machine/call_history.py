@@ -38,7 +38,7 @@ def call_history(
 ) -> StoredNames:
     """Return the history for a switch from `before` to `code`, whose class is `machine`.
 
-    The members' `catalog` stands in for the code `before` if that has no history, as after release 0.5.0.
+    The members' `catalog` stands in for the code `before` if the log has no history for that code.
     """
     if not issubclass(machine := unwrapped_class(machine), Machine):
         return ()

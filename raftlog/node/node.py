@@ -862,7 +862,7 @@ class Node:
     def _hold_level(self) -> None:
         """Keep every group at its feature level until the replay of all groups has proved right.
 
-        An earlier release does not start if any one group has risen.
+        The previous release does not start if any one group has risen.
         """
         replicas = self._replicas.values()
         holds = any(replica.state.replay.holds_level for replica in replicas) or any(

@@ -399,7 +399,7 @@ def _lock(directory: Path, *, read_only: bool) -> int | None:
     if not read_only:
         os.ftruncate(descriptor, 0)
         os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
-        # Earlier releases and copies leave files readable. A directory that was named by mistake must not change.
+        # Stored or copied files may be readable by all. A directory that was named by mistake must not change.
         if (directory / IDENTITY).exists():
             make_private(directory)
     return descriptor

@@ -82,7 +82,7 @@ class StoredClass(msgspec.Struct, frozen=True):
     """The qualified name of the class within its module."""
     modules: tuple[StoredModule, ...]
     have_run: tuple[str, ...] = ()
-    """Each class of these sources that has run, as `module:name`. Empty if an earlier release has stored them."""
+    """Each class of these sources that has run, as `module:name`. Empty if the index does not record them."""
     offered: tuple[Code, ...] = ()
     """Each class of these sources that the node was started with."""
 
@@ -146,7 +146,7 @@ class SourceStore:
         return bool(self.name) and self._machine.__module__ != "__main__"
 
     def _has_run(self) -> bool:
-        # Releases before 0.5.0 named the folder after the modules that were imported, which may be fewer.
+        # A stored folder may be named after the modules that were imported, which may be fewer.
         for name in filter(None, (self.name, own_fingerprint(self._machine))):
             index = _read_index(self._folder / name)
             if index is not None and index.offered:
@@ -336,7 +336,7 @@ def _dated_by(folder: Path) -> Path:
     """Return the file or folder whose modification time says when a stored class last ran."""
     if (folder / _LAST_RUN).exists():
         return folder / _LAST_RUN
-    # Releases before 0.5.0 touched only the folder, as every stray file does. The index dates the first run.
+    # Without that file the folder has the time, unless a stray file has changed it. The index dates the first run.
     with suppress(OSError, ValueError):  # loading the class reports a damaged index
         if set(os.listdir(folder)) != set(_file_names(folder)):
             return folder / _INDEX

@@ -197,7 +197,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         self.__clock = LogClock()
         self.__bytes = 0
         self.__quota: Quota | None = None
-        """None in a store of an earlier release, and in a new store until its first write."""
+        """None if the stored state lacks it, and in a new store until its first write."""
         self.__history: History | None = None
         self.__range: VersionRange | None = None
         """None unless the store is a shard."""

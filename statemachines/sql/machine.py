@@ -616,7 +616,7 @@ def add_part(db: Database, transaction: int, part: int, steps: Sequence[Step], n
     if not _has_parts_table(db):
         db.execute(_PARTS_TABLE)
     db.execute("delete from raftlog_parts where sent_at < ?", (now - _PART_LIFETIME_MICROSECONDS,))
-    # Earlier releases store no `time`, and all replicas must store the same bytes.
+    # Lower feature levels store no `time`, and all replicas must store the same bytes.
     stored = (
         steps if db.level >= GUARDED_ROWS_LEVEL else [msgspec.structs.astuple(step)[:6] for step in steps]
     )

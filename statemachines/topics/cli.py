@@ -265,7 +265,7 @@ def transactions(raftlog: Invocation, id: str | None) -> None:
 
 
 def _warn_of_undelivered(raftlog: Invocation, client: BlockingClient) -> None:
-    if raftlog.past is not None or not any(view.logs for view in client.call(Topics.topics)):
+    if raftlog.past is not None:
         return
     home = raftlog.machine_name(client, Topics)
     views = client.call(Topics.record_groups)

@@ -231,7 +231,7 @@ async def _topic(page: ConsolePage, name: str) -> None:
         page.action(
             "Delete the topic",
             f"Delete {name} with all its records, and the offsets that groups have committed for it?",
-            # `born` spares a new topic of the same name. Topics of earlier releases have none.
+            # `born` spares a new topic of the same name. A stored topic may have none.
             Topics.delete_born if topic.born else Topics.delete,
             {"name": name, "born": topic.born} if topic.born else {"name": name},
             destructive=True,

@@ -220,7 +220,7 @@ Link = TableLink | EventsLink | FillLink
 
 
 def as_stored(link: Link, level: int) -> Link:
-    """Return a link in its stored form, with `schemas` unset unless it is on, so snapshots match release 0.2.0."""
+    """Return a link in its stored form, with `schemas` unset unless it is on, so stored digests stay valid."""
     if isinstance(link, FillLink) or (link.schemas is True and level >= _SCHEMAS_LEVEL):
         return link
     return msgspec.structs.replace(link, schemas=msgspec.UNSET)

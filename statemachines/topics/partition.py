@@ -84,7 +84,7 @@ class PartitionState(msgspec.Struct, frozen=True, array_like=True):
         return msgspec.structs.replace(self, segments=last, compacted=Compacted(), aborted=aborted)
 
     def encodable(self) -> PartitionState:
-        """Return the state without unused fields that earlier releases lack, since replicas compare the bytes."""
+        """Return the state without unused optional fields, since replicas and replays compare the bytes."""
         state = self
         if self.compacted is not None and not self.compacted.skipped_ms:
             state = msgspec.structs.replace(state, compacted=(self.compacted.end, self.compacted.horizon))

@@ -166,7 +166,7 @@ def _with_length(content: bytes) -> Iterator[bytes]:
 
 
 def _encode(head: Head) -> bytes:
-    """Omit the last fields if they are unused: replicas compare these bytes, and earlier releases lack those fields."""
+    """Omit the last fields if they are unused: replicas and replays compare these bytes."""
     topics = [(name, settings, [part.encodable() for part in parts]) for name, settings, parts in head.topics]
     fields = msgspec.structs.astuple(msgspec.structs.replace(head, topics=topics))
     while len(fields) > _MIN_HEAD_FIELDS and not fields[-1]:

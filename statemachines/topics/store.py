@@ -55,7 +55,7 @@ class TopicStore:
     def check_listed(self, topic: str, partition: int) -> None:
         """Raise `TopicsError` unless the catalog has a partition, whichever group stores it."""
         if partition < 0 and self.level < _REJECTS_NEGATIVE_LEVEL:
-            # Earlier releases fault here, and replays and their replicas must get the same result.
+            # Logged commands have faulted here, and replays must get the same result.
             raise ValueError(f"the partition {partition} is negative")
         count = self.topic(topic).count
         if not 0 <= partition < count:

@@ -33,7 +33,6 @@ Group 0 comes first. If its state has a list of groups, the file has exactly tho
 itself, but different groups may have been copied at different times.
 
 Formats 1 and 2 have the same layout. A backup has format 2 if group 0 is at the feature level `MARKS_BACKUPS` or above.
-Releases up to 0.3.0 cannot restore such a cluster, with or without placement, and know only format 1.
 A backup with splits always has format 2.
 """
 

@@ -263,7 +263,7 @@ def check_backup(file: Path, on_read: Callable[[int], None] = lambda offset: Non
 def _check_groups(file: Path, contents: BackupContents) -> None:
     """Check that a backup has exactly the groups that group 0 lists.
 
-    Earlier releases copied the running groups instead, so their backups may differ.
+    A stored backup may have the groups that were running instead, which can differ.
     """
     listed, held = contents.listed, list(contents.header.groups)
     expected = [META_GROUP, *(group.id for group in listed.groups)]

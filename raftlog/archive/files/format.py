@@ -21,13 +21,12 @@ a folder named after that fingerprint. `SnapshotInfo` has the names in use.
 
 A checksum covers the stored bytes, so that an encrypted file can be verified without a key. The checksum is written
 before its file, and is part of a name, so neither a crash nor a second archiver leaves a file without its checksum.
-Releases before 0.5.0 neither write nor read checksums.
+An old file may have no checksum.
 
-The archive of a cluster that uses placement has format 2. The files are the same, and each shard is a group. The number
-keeps out earlier releases, which would take a shard for a whole state machine.
+The archive of a cluster that uses placement has format 2. The files are the same, and each shard is a group.
 
-Once the cluster has begun a split, the format is 3, because earlier releases would replay commands that a seal has
-rejected. A child's history begins with its first snapshot, and `Mark.splits` relates parents and children.
+Once the cluster has begun a split, the format is 3: a replay must skip the commands that a seal has rejected.
+A child's history begins with its first snapshot, and `Mark.splits` relates parents and children.
 """
 
 import re
@@ -116,7 +115,7 @@ class SnapshotInfo(msgspec.Struct, frozen=True, kw_only=True):
     previous: str = ""
     """The file name of the previous snapshot."""
     keys: str = ""
-    """The `Keys.fingerprint` of the parts and sources. Empty if unencrypted, or written by release 0.2.0."""
+    """The `Keys.fingerprint` of the parts and sources. Empty if unencrypted, or not recorded."""
     shards: int = 0
     """The number of shards of the state machine, or 0 if it is not sharded."""
     code: str = ""
@@ -170,7 +169,7 @@ class Mark(msgspec.Struct, frozen=True, kw_only=True):
     single_run: bool = False
     """Whether an archiver with `--once` wrote this record."""
     last_group: int | None = None
-    """The highest group id that the cluster had assigned. None if an earlier release wrote the mark."""
+    """The highest group id that the cluster had assigned. None if the mark does not record it."""
     since: Micros = 0
     """When the archive first had all groups. Missing moments from then on are gaps."""
     identity: Identity | None = None

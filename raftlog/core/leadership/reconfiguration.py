@@ -223,7 +223,7 @@ class Reconfiguration:
     def _raise_versions(self, membership: Membership) -> Membership | None:
         """Return a membership with higher versions if all members have recently reported support, otherwise None.
 
-        A silent member may be down for a rollback to an earlier release, which must stay possible until that member
+        A silent member may be down for a rollback to the previous release, which must stay possible until that member
         responds.
         """
         supported_versions, calls = [self._state.offered_versions], self._state.calls

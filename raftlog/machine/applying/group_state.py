@@ -69,7 +69,7 @@ class RestoredState:
     """The sum of the gaps in log time between leaders."""
     failed_migration: FailedMigration | None = None
     missing: tuple[str, ...] = ()
-    """Attributes and base classes that have their initial state, because an earlier release did not save them."""
+    """Attributes and base classes that have their initial state, because the snapshot lacks them."""
     seal: Seal | None = None
     deployment: Deployment | None = None
 

@@ -213,7 +213,7 @@ def is_chunk_of_keys(chunk: bytes) -> bool:
 
 
 def _encode_chunk(chunk: _Chunk) -> bytes:
-    # Without aliases, as below `SHARES_KEYS`, the bytes must equal those of earlier releases: replicas compare them.
+    # Without aliases, as below `SHARES_KEYS`, the bytes must never change: replicas compare them.
     return msgspec.msgpack.encode(chunk if chunk.aliases else ("keys", chunk.rows))
 
 

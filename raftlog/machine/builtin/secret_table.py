@@ -22,7 +22,7 @@ class SecretTable(Machine):
 
     Invariants:
 
-    - The table is empty below `LOGS_SECRETS`, so that snapshots and digests are those of earlier releases.
+    - The table is empty below `LOGS_SECRETS`, so that the snapshots and digests of those levels stay.
     - `secret` is the `Context._secret` of the group's commands.
     """
 

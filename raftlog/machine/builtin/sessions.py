@@ -467,7 +467,7 @@ class _Row(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class _OwnedRow(_Row, frozen=True):
-    """A session with an owner. Other sessions keep the row of earlier releases, so that state digests agree."""
+    """A session with an owner. Other sessions have a shorter row, on which stored digests depend."""
 
     owner: int = 0
 

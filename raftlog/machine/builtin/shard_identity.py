@@ -30,7 +30,7 @@ class ShardIdentity(Machine):
 
     Invariants:
 
-    - `numbers` is None below `CHECKS_SHARD_KEYS`, so that snapshots and digests are those of earlier releases.
+    - `numbers` is None below `CHECKS_SHARD_KEYS`, so that the snapshots and digests of those levels stay.
     - `numbers` is the `Context._shard` of the group's commands.
     - A group's numbers never change. A split creates other groups, which begin with an empty table.
     """

@@ -113,9 +113,9 @@ class _Record(msgspec.Struct):
     signatures: dict[str, str] = {}
     """A hash of each message's type."""
     has_secrets: bool = True
-    """Whether the code may declare a secret. The records of earlier releases do not say."""
+    """Whether the code may declare a secret. A stored record may not say."""
     initial: dict[int, dict[str, str]] = {}
-    """The hash of each attribute's initial value, by version. Release 0.5.0 records neither these nor `declared`."""
+    """The hash of each attribute's initial value, by version. A stored record may lack these and `declared`."""
     declared: dict[int, dict[str, list[str]]] = {}
     """For each attribute, a hash of every place within it together with the type there, by version."""
 

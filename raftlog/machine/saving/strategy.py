@@ -24,7 +24,7 @@ from raftlog.util.annotations import annotations_of
 
 PARTS_KEY = "raftlog_parts"
 TABLES_MAGIC = b"\xc1tables"
-"""Begins a snapshot with tables. No MessagePack value begins with this byte, so earlier releases cannot misread it."""
+"""Begins a snapshot with tables. No MessagePack value begins with this byte, so it marks the format."""
 
 
 _MAP_BYTES = frozenset((*range(0x80, 0x90), 0xDE, 0xDF))

@@ -79,7 +79,7 @@ class SnapshotHead(msgspec.Struct, frozen=True, array_like=True):
     machines: tuple[tuple[str, int], ...]
     """The name and version of each state machine, in the order of their sections."""
     versions: Versions | None = None
-    """The versions in force at the last entry. The first release wrote neither this field nor the following ones."""
+    """The versions in force at the last entry. Snapshots of level 1 may lack this field and the following ones."""
     origin: Origin = UNKNOWN_ORIGIN
     """The source hash of the code that produced the state, and a hash of all earlier changes of that code."""
     left_out: Micros = 0

@@ -3,8 +3,8 @@
 The file `groups` is a checksummed file (see `checksummed_file`) with the magic "RAFTLGRP", format 1. It is written
 before the log has any record of a new group, and is never replaced by an older list. As a result, a node knows its
 groups before it has applied anything, a repair cannot overlook a group, and replaying group 0 does not revive a
-group that has ended. A list with placements has format 2, because earlier releases would create every group.
-A list with splits or attached groups has format 3, because earlier releases would serve those as ordinary groups.
+group that has ended. A list with placements has format 2.
+A list with splits or attached groups has format 3.
 """
 
 from typing import Final

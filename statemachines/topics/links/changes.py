@@ -118,7 +118,7 @@ def parse_record(message: Message, columns: Container[str] = ()) -> Change:
         change.table = ".".join(str(source.get(part) or "") for part in ("db", "schema", "table"))
     if change.json_row is not None:
         change.row = _decode_row(change.json_row, fields)
-        # A table that an earlier release has created can have the hash itself as its primary key.
+        # An existing table can have the hash itself as its primary key.
         if change.hints.hashed_key and ("sha256" not in columns or "sha256" in change.row):
             change.unhash_key(change.hints.hashed_key)
         if not change.is_from_link:

@@ -308,7 +308,7 @@ def _is_keyless(change: Change) -> bool:
     row, key = change.row or {}, change.key_fields or {}
     if not (change.is_from_link and _ROW_ID in row and _ROW_ID in key):
         return False
-    return change.hints.is_keyless or row[_ROW_ID] != key[_ROW_ID]  # release 0.2.0 writes no hint
+    return change.hints.is_keyless or row[_ROW_ID] != key[_ROW_ID]  # a stored record may have no hint
 
 
 def _scalar_key(key: bytes, affinity: str) -> object:

@@ -337,7 +337,7 @@ class TableSink(Worker[FillLink, Cursor]):
                 raise RecordRejected(record.damage)
             self._note_source(change := parse_record(record.message, self._writer.columns))
             if self._table is None and change.is_from_link and change.row and not change.key_names:
-                change.unhash_key(await self._newest_key())  # releases up to 0.4.0 write no `hashedKey`
+                change.unhash_key(await self._newest_key())  # a stored record may lack `hashedKey`
             if change.op == "t":
                 await self._check_truncation()
             if (statement := self._row_statement(change)) is None:

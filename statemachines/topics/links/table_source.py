@@ -76,7 +76,7 @@ class Cursor(msgspec.Struct, frozen=True):
     shortened: int = 0
     warning: str = ""
     deletions: Literal["first", "done", "last"] = "last"
-    """When the rows that the snapshot lacks are deleted. Release 0.2.0 deletes them last."""
+    """When the rows that the snapshot lacks are deleted. Without this field they are deleted last."""
     is_undone: bool = False
     """Whether a restore removed commands from the database, so that the topic needs a new snapshot."""
 
