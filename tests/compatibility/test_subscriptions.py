@@ -1,4 +1,4 @@
-"""A watch of all shards works between the previous release and this one, in both directions."""
+"""A watch of all shards and an SQL transaction work between the previous release and this one, in both directions."""
 
 import subprocess
 from pathlib import Path
@@ -28,9 +28,22 @@ async def main():
 asyncio.run(main())
 """
 
+SQL_DRIVER = """
+import sys
+from statemachines.sql import dbapi
+
+connection = dbapi.connect(sys.argv[1], timeout=60)
+connection.execute("create table t (n, data, at default current_timestamp)")
+for n in range(4):  # too large for one command
+    connection.execute("insert into t (n, data) values (?, ?)", (n, bytes(400_000)))
+connection.commit()
+assert connection.execute("select sum(n) from t").fetchall() == [(6,)]
+connection.close()
+"""
+
 
 @pytest.mark.parametrize("is_node_earlier", [True, False])
-def test_a_client_receives_all_shards_from_the_other_release(tmp_path: Path, is_node_earlier: bool) -> None:
+def test_clients_work_with_a_node_of_the_other_release(tmp_path: Path, is_node_earlier: bool) -> None:
     earlier = extract_previous_release(tmp_path / "earlier")
     nodes, clients = (earlier, THIS_RELEASE) if is_node_earlier else (THIS_RELEASE, earlier)
     address, log = f"127.0.0.1:{reserve_ports(1)[0]}", tmp_path / "log"
@@ -45,9 +58,11 @@ def test_a_client_receives_all_shards_from_the_other_release(tmp_path: Path, is_
     with log.open("wb") as output, nodes.start(*serve, output=output):
         nodes.raftlog("init", "--wait=60", address)
         nodes.raftlog("machine", "add", "store=kv", "--shards=4", "--replicas=1", f"--node={address}")
-        with clients.start("-c", WATCHER, address, output=output) as watcher:
-            try:
-                assert watcher.wait(TIMEOUT) == 0, log.read_text()
-            except subprocess.TimeoutExpired:
-                watcher.kill()
-                raise
+        nodes.raftlog("machine", "add", "db=sql", f"--node={address}")
+        for program in (WATCHER, SQL_DRIVER):
+            with clients.start("-c", program, address, output=output) as client:
+                try:
+                    assert client.wait(TIMEOUT) == 0, log.read_text()
+                except subprocess.TimeoutExpired:
+                    client.kill()
+                    raise

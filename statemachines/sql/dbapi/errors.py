@@ -3,7 +3,7 @@
 import sqlite3
 from typing import NoReturn
 
-from raftlog import BadCommand, CallError, CallFailed, CallForbidden, MachineFault
+from raftlog import CallError, CallFailed, CallForbidden, MachineFault
 from statemachines.sql.errors import HEADER_PRAGMA_REJECTED, LOCKED, Locked
 from statemachines.sql.transaction_steps import Failure
 
@@ -72,11 +72,6 @@ def to_operational_error(error: Exception) -> sqlite3.OperationalError:
     """Convert the error of a failed request to `sqlite3.OperationalError`."""
     if isinstance(error, Locked) or (isinstance(error, CallFailed) and LOCKED in error.refusal.reason):
         return sqlite3.OperationalError("database is locked")  # programs compare with SQLite's exact words
-    if isinstance(error, BadCommand):
-        return sqlite3.OperationalError(
-            "some nodes run a release of raftlog that has no transactions: upgrade them, see `raftlog status`; nothing "
-            "has changed"
-        )
     if isinstance(error, MachineFault) and error.method.endswith(".run_step"):
         return sqlite3.OperationalError(
             f"{error}. If the statement is slow: under the write lock it may use about 2 s of processor time, unless "

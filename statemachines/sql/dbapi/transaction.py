@@ -11,11 +11,11 @@ import time
 import warnings
 from collections.abc import Callable
 from secrets import randbits
-from typing import Literal, NoReturn, TypeVar
+from typing import Literal, NoReturn
 
 import msgspec
 
-from raftlog import CallError, CallFailed, Level, MachineError
+from raftlog import BadCommand, CallError, CallFailed, Level, MachineError, Method
 from raftlog.extend import BlockingCalls, SqlStatement
 from statemachines.sql.dbapi.errors import Conflict, raise_failure, to_operational_error
 from statemachines.sql.dbapi.locking import ClientLock
@@ -30,8 +30,6 @@ from statemachines.sql.transaction_steps import (
     StepOptions,
     Transaction,
 )
-
-T = TypeVar("T")
 
 _SAVEPOINT_VERBS = frozenset(("savepoint", "release", "rollback"))
 _CONFIRMATION = Step("select 1")
@@ -334,10 +332,10 @@ class ClientTransaction:
                 keeps_lock=True,
             )
             try:
-                return client.call(Sql.run_step, *statement, options)
+                return _call_with_steps(client, Sql.run_step, *statement, options)
             except StepsNeeded:
                 self._upload_parts()
-                return client.call(Sql.run_step, *statement, options, self._steps, self._parts)
+                return _call_with_steps(client, Sql.run_step, *statement, options, self._steps, self._parts)
 
         # After an error or a cancellation, the rollback confirms nothing: it would wait again, and hide that error.
         self._pop_unconfirmed()
@@ -397,7 +395,9 @@ class ClientTransaction:
         self._upload_parts()
         epoch = self._enter("committing")
         try:
-            answers = self._client.call(Sql.transact, self._transaction, self._steps, self._parts)
+            answers = _call_with_steps(
+                self._client, Sql.transact, self._transaction, self._steps, self._parts
+            )
         except (CallFailed, MachineError) as error:  # only these errors prove that this request had no effect
             if self._epoch != epoch:  # a signal handler has repeated the commit
                 raise _unknown_outcome(error) from error
@@ -415,8 +415,12 @@ class ClientTransaction:
             raise _unknown_outcome("repeating a commit needs feature level 9; call rollback()")
         self._epoch += 1
         try:
-            answers = self._client.call(
-                Sql.transact, msgspec.structs.replace(self._transaction, purpose="repeat"), steps, self._parts
+            answers = _call_with_steps(
+                self._client,
+                Sql.transact,
+                msgspec.structs.replace(self._transaction, purpose="repeat"),
+                steps,
+                self._parts,
             )
         except Outdated as error:
             raise _unknown_outcome("its repetition has a conflict; roll back, and read the data") from error
@@ -435,7 +439,7 @@ class ClientTransaction:
             while size + sizes[count] <= _PART_BYTES:
                 size += sizes[count]
                 count += 1
-            self._client.call(Sql.send, self._transaction.id, part, steps[:count])
+            _call_with_steps(self._client, Sql.send, self._transaction.id, part, steps[:count])
             if self._parts == part:  # otherwise a signal handler has uploaded the same part
                 # One assignment, so that an interrupt loses no statements.
                 rest = part + 1, self._sent + count, steps[count:], sizes[count:]
@@ -486,6 +490,25 @@ def _warn(answers: list[StepAnswer]) -> None:
 
 def _unknown_outcome(cause: object) -> sqlite3.OperationalError:
     return sqlite3.OperationalError(f"it is unknown whether the transaction was committed: {cause}")
+
+
+def _call_with_steps[T](client: BlockingCalls, method: Method[..., ..., T], *arguments: object) -> T:
+    """Call a method that takes steps, and repeat the call without `Step.time` if a node rejects it.
+
+    A node of the previous release lacks that field. Its cluster is at a feature level that ignores the field.
+    """
+    try:
+        return client.call(method, *arguments)
+    except BadCommand:
+        if (untimed := tuple(map(_without_times, arguments))) == arguments:
+            raise
+    return client.call(method, *untimed)
+
+
+def _without_times(argument: object) -> object:
+    if isinstance(argument, list):
+        return list(map(_without_times, argument))
+    return msgspec.structs.replace(argument, time=0) if isinstance(argument, Step) else argument
 
 
 def _raise_if_failed(answer: StepAnswer) -> StepAnswer:

@@ -8,9 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftlog import BadCommand, Context, Kind, encode_call
+from raftlog import Context, Kind, encode_call
 from raftlog.extend import AnswerBeside, AnswerLater
-from raftlog.machine.result import Refusal
 from statemachines.sql import Blob, Sql, dbapi, open_transactions
 from statemachines.sql.transaction_steps import Failure, Step, StepAnswer, Transaction, digest_of
 from statemachines.sql.write_lock import LEASE_SECONDS, MAX_IDLE_SECONDS
@@ -383,19 +382,6 @@ def test_a_large_transaction_that_has_listed_the_tables_is_committed(client: Loc
     one.commit()
     assert one.execute(tables).fetchall() == before
     assert one.execute("select count(*) from t").fetchone() == (6,)
-
-
-def test_a_cluster_that_is_half_upgraded_says_so(
-    client: LocalClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def refuse(method: object, *_: object) -> None:
-        raise BadCommand("Sql.transact", Refusal("no such method"))
-
-    one = connect(client)
-    one.execute("update t set n = n + 1")
-    monkeypatch.setattr(client, "call", refuse)
-    with pytest.raises(sqlite3.OperationalError, match="upgrade them"):
-        one.commit()
 
 
 @pytest.mark.medium
