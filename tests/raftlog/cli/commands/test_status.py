@@ -56,8 +56,9 @@ def test_dead_members_are_named_with_how_many_more_may_fail(
     for id in ids:
         role = "leader" if id == 1 else "follower"
         group = GroupStatus(role=role, leader=1, term=1, voters=ids, members=members, machine="KeyValue")
+        group.why_not_counted = ""
         group.peers.extend(PeerProgress(id=peer) for peer in ids[1:] if id == 1)
-        reply = StatusReply(node_id=id, name=f"n{id}", groups=[group], serving=True)
+        reply = StatusReply(node_id=id, name=f"n{id}", groups=[group], serving=True, why_not_ready="")
         answers[f"host:{id}"] = Unreachable(f"host:{id}", reason) if id in down else reply
     stranger, *named, tolerance, may_stop = render_table(answers)[1 + len(answers) :]
     assert stranger.startswith("no node responds at typo:1")
@@ -149,7 +150,7 @@ def test_during_an_upgrade_the_release_of_each_node_is_named() -> None:
         return StatusReply(name=name, client_address=f"{name}:1", version="0.2.0", build=build)
 
     mixed = render_table({"a:1": node("n1", "aa"), "b:1": node("n2", "bb"), "c:1": node("n3", "aa")})
-    assert "n2: raftlog 0.2.0, build bb; n1, n3: raftlog 0.2.0, build aa" in mixed[-1]
+    assert "n1, n3: raftlog 0.2.0, build aa; n2: raftlog 0.2.0, build bb" in mixed[-1]
     assert len(render_table({"a:1": node("n1", "aa"), "b:1": node("n2", "aa")})) == 3
 
 

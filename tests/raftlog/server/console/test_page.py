@@ -134,6 +134,7 @@ def test_dead_nodes_are_named_with_how_many_more_may_fail(voters, outgoing, down
         group = GroupStatus(
             role=role, leader=1, term=1, voters=voters, outgoing=outgoing, members=members, machine="KeyValue"
         )
+        group.why_not_counted = ""
         group.peers.extend(PeerProgress(id=peer) for peer in range(2, 6) if id == 1)
         reply = StatusReply(node_id=id, name=f"n{id}", groups=[group], serving=True)
         answers[f"host:{id}"] = Unreachable(f"host:{id}", "SETTINGS frame") if id in down else reply
