@@ -41,7 +41,6 @@ from raftlog.util.clock import Clock
 from raftlog.util.failpoints import INERT, Failpoints
 from raftlog.util.version import __version__
 
-STATE_SUFFIX = ".state"
 _FIRST = EntryId(1, 1)
 _REPLAY_ERRORS = (
     UnusableFile,

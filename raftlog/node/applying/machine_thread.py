@@ -36,10 +36,6 @@ _FIRST_RETRY_SECONDS, _LAST_RETRY_SECONDS = 0.001, 0.1
 _LOCK_FUNCTIONS = re.compile(r"_?(acquire|release)(Lock|_restore|_save)?|__enter__|__exit__")
 
 
-class StuckError(Exception):
-    """No longer raised: a node outlives work that cannot be interrupted."""
-
-
 class Runner(Protocol):
     """Runs one piece of work at a time. All methods are called on the event loop."""
 

@@ -59,11 +59,6 @@ async def load_all_skipped(disk: Disk) -> dict[GroupId, tuple[CommandId, ...]]:
     return {} if stored is None else by_group({META_GROUP: stored.commands, **stored.further})
 
 
-async def load_skipped(disk: Disk, group: GroupId = META_GROUP) -> tuple[CommandId, ...]:
-    """Read the skipped commands of one group."""
-    return (await load_all_skipped(disk)).get(group, ())
-
-
 async def save_skipped(disk: Disk, commands: Skipped) -> None:
     """Replace the skipped commands of all groups. Raises DiskError if the write fails."""
     further = by_group(commands)
