@@ -53,6 +53,8 @@ def test_links_between_the_pages_have_targets(page: Path) -> None:
 def test_files_and_names_of_the_code_exist(page: Path) -> None:
     """So that a rename is followed in the documents."""
     text = page.read_text()
+    if page.name == "CHANGELOG.md":  # the first column of its tables has what no longer works
+        text = re.sub(r"(?m)^\|[^|]*", "", text)
     folders = "raftlog|statemachines|jepsen_like|proto|tests|bench|docs"
     files = set(re.findall(rf"`((?:{folders})/[\w/.]+)`", text))
     assert [name for name in sorted(files) if not (ROOT / name).exists()] == []

@@ -14,7 +14,8 @@ from tests.support import ROOT
 KIND_TESTS = {"KeepsFiles", "SharesFiles", "is_atomic", "table_names"}
 PRIVATE = {"_state", "_attributes", "_saving_bases", "_raftlog_atomic", "_raftlog_store"}
 SUSPECT = re.compile(rf"{'|'.join(KIND_TESTS)}|(?<!self)[.\"]({'|'.join(PRIVATE)})\b")
-EXEMPT = ("raftlog/machine/", "raftlog/__init__.py", "jepsen_like/sim/explore/")  # the explorer copies cores
+# `past` has the old rules of `machine`, and the explorer copies cores.
+EXEMPT = ("raftlog/machine/", "raftlog/past/", "raftlog/__init__.py", "jepsen_like/sim/explore/")
 
 
 def kind_tests(source):

@@ -63,6 +63,7 @@ def deployer_with(code=OTHER, *, last=9, voters=3, number=2, leads=False, standi
     replica = Mock(raft=raft, applier=applier, context=context, applied=last, marks=Mock(surroundings=()))
     replica.standings, replica.may = standings_of(*(each is standing for each in Standing))
     replica.apply_queue.applied, replica.is_to_be_replaced, replica.marks.has_no_past = last, False, False
+    replica.apply_queue.table_watch.size = 0
     replica.evidence.return_value, replica.why_fenced = Evidence(), ""
     deployer = Deployer(replica, Mock(), Fake(last=last), lambda *_: None, replica.abandon_proposals)
     if code is OTHER:
