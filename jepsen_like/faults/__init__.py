@@ -73,7 +73,6 @@ from jepsen_like.faults.machine_code import (
     SwitchStep,
 )
 from jepsen_like.faults.operations import (
-    LAST_RELEASE_LEVEL,
     NEXT_RELEASE,
     AddGroup,
     AtSplitStep,
@@ -109,7 +108,6 @@ from raftlog.testing.network import NetworkConditions
 
 __all__ = [
     "FOREVER",
-    "LAST_RELEASE_LEVEL",
     "LEADER",
     "NEXT_RELEASE",
     "AddGroup",

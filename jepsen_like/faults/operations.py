@@ -83,11 +83,6 @@ class Readdress(Fault, frozen=True, kw_only=True):
     text = "all nodes get other addresses"
 
 
-LAST_RELEASE_LEVEL = 7
-"""The feature level of a node that starts on an earlier release: that of 0.3.0.
-
-Saved plans depend on this level, and an upgrade from it enables the features of every later level.
-"""
 NEXT_RELEASE = Versions(LEVEL + 1, 2)
 """The versions that an upgraded node supports."""
 

@@ -11,7 +11,7 @@ from typing import Literal, TypeAlias
 
 import msgspec
 
-from jepsen_like.faults import LAST_RELEASE_LEVEL, AddGroup, AnyFault, Drift, MoveScenario, SpreadTopics, ends
+from jepsen_like.faults import AddGroup, AnyFault, Drift, MoveScenario, SpreadTopics, ends
 from jepsen_like.faults import MachineName as MachineName
 from raftlog.core.ids import Micros
 from raftlog.core.settings import Settings
@@ -130,8 +130,6 @@ class Combination(msgspec.Struct, frozen=True, kw_only=True):
 
     features: tuple[str, ...]
     has_kafka: bool
-    last_level: int
-    """The feature level of the nodes in `Plan.last_release`."""
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
@@ -168,7 +166,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     early: Micros = 0
     """The time by which long timers fire early, as on event loops with millisecond resolution (node tier)."""
     founded_early: bool = False
-    """Whether the first release created the cluster, which then raises its feature level (node tier)."""
+    """Whether the first release created the cluster, which then passes the level gate (node tier)."""
     machine: MachineName = "key-value"
     """The state machine of group 0, which also selects the client workload (node tier)."""
     last_release: tuple[str, ...] = ()
@@ -233,13 +231,6 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             self.combination.has_kafka
             if isinstance(self.combination, Combination)
             else self.has_spread_topics
-        )
-
-    @property
-    def last_level(self) -> int:
-        """The feature level of the nodes in `last_release`."""
-        return (
-            self.combination.last_level if isinstance(self.combination, Combination) else LAST_RELEASE_LEVEL
         )
 
     def has_feature(self, name: str) -> bool:

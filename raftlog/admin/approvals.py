@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from raftlog.admin import Absent, Forbidden, Operator, Refused, StatusReply, Unreachable
-from raftlog.core.versions import RECORDS_RESULTS
 from raftlog.node.conditions import Notice
 
 _DISMISSIBLE = (Notice.STATE_UNVERIFIED, Notice.VALUES_DROPPED)
@@ -76,8 +75,6 @@ async def approve_on_all(
     """
     approved, missing = list[Approved](), [*members.missing]
     for address, status in members.nodes.items():
-        if status.can.level < RECORDS_RESULTS:
-            continue
         try:
             approved += [Approved(status.name, *each) for each in await approve(address)]
         except Absent, Forbidden:

@@ -21,7 +21,7 @@ from raftlog.admin import Forbidden, Operator, Refused, StatusReply, Unreachable
 from raftlog.admin.codec import read_member, read_versions
 from raftlog.core.ids import ClusterId, NodeId
 from raftlog.core.membership import Member, Membership
-from raftlog.core.versions import Versions
+from raftlog.core.versions import Versions, why_too_old
 from raftlog.node.conditions import Notice
 from raftlog.storage.directory.restored import Share, why_shares_incomplete
 from raftlog.transport.address import host_of, resolve_name
@@ -310,6 +310,9 @@ def plan_initial_cluster(answers: Mapping[str, StatusReply], size: int) -> Boots
 def _new_membership(nodes: Sequence[StatusReply]) -> Membership:
     """Return a membership in which all nodes vote, with the highest versions that every node supports."""
     versions = [read_versions(node.can) for node in nodes]
+    for node in nodes:
+        if node.can.level and (reason := why_too_old(node.name, node.can.level)):
+            raise CannotInitialise(reason)
     calls = {node.can.calls for node in nodes}
     return _voter_membership(
         [Member(NodeId(node.node_id), node.name, node.peer_address, node.client_address) for node in nodes],

@@ -99,11 +99,6 @@ async def add_machine(
         Unreachable, Unled, Forbidden: `Members.view` found no leader, or the caller lacks a role.
     """
     view = await members.wait_for_leader()
-    if reason := view.membership.versions.why_single_group():
-        raise ChangeNotDone(reason)
-    # An earlier release would ignore the two numbers, and add the state machine to all nodes.
-    if (shards or replicas) and (reason := view.membership.versions.why_no_placement()):
-        raise ChangeNotDone(reason)
     await _check_on_all(members, view.membership.members, flag, shards, on_warning)
     added = await members.request_from_leader(
         lambda address: members.operator.add_machine(
@@ -136,8 +131,6 @@ async def attach_groups(
     if problem := why_invalid_attached_count(count):  # with 0, the request would add a state machine
         raise ChangeNotDone(problem)
     name, view = name.strip().lower(), await members.wait_for_leader()
-    if reason := view.membership.versions.why_no_attached_groups():
-        raise ChangeNotDone(reason)
     await _check_on_all(members, view.membership.members, MachineFlag(name=name, spec=spec), 0, on_warning)
     await members.request_from_leader(
         lambda address: members.operator.add_machine(address, name, spec, replicas=replicas, attached=count),

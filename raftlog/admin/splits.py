@@ -268,8 +268,6 @@ async def plan_split(
 ) -> SplitPlan:
     """Divide a copy of each parent's state, up to the first problem, and change nothing. See `split_machine`."""
     cluster = await members.wait_for_leader()
-    if reason := cluster.membership.versions.why_no_splits():
-        raise ChangeNotDone(reason)
     request = methods.SplitMachine(
         name.strip().lower(), shards, replicas, round(keep_parents * 1e6), dry_run=False
     )
@@ -334,8 +332,6 @@ async def run_split(
 
 async def cancel_split(members: Members, name: str, *, timeout: float = 30.0) -> None:
     """Cancel a split none of whose new shards serve. The call is idempotent, and raises like `split_machine`."""
-    if reason := (await members.wait_for_leader()).membership.versions.why_no_splits():
-        raise ChangeNotDone(reason)
     request = methods.CancelSplit(name.strip().lower())
     await members.request_from_leader(
         lambda address: members.operator.call(address, methods.CANCEL_SPLIT, request), timeout, check=_CHECK

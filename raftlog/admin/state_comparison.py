@@ -18,8 +18,6 @@ from raftlog.node.conditions import Problem
 _POLL_SECONDS = 0.1
 _FIRST_POLL_SHARE = 1 / 8
 """The first poll follows after this share of `_POLL_SECONDS`, because small states are digested at once."""
-_MIN_FEATURE_LEVEL = 4
-"""Releases that support this feature level can digest their whole state."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -149,21 +147,9 @@ async def _statuses(members: Members) -> list[StatusReply]:
 
 
 def _check_releases(statuses: Sequence[StatusReply], view: MembersView) -> dict[NodeId, str]:
-    """Return the release of each member that runs another release than the leader.
-
-    Raises:
-        Refused: a member's release cannot compare states, so waiting for its digest would be in vain.
-    """
+    """Return the release of each member that runs another release than the leader."""
     ids = {member.id for member in view.membership.members}
     nodes = {status.node_id: status for status in statuses if status.node_id in ids}
-    if old := sorted(
-        f"{status.name} ({release_of(status)})"
-        for status in nodes.values()
-        if status.can.level < _MIN_FEATURE_LEVEL
-    ):
-        raise Refused(
-            f"too old to compare states: {', '.join(old)}. Upgrade every node first (`raftlog docs upgrading`)"
-        )
     leader = release_of(nodes[view.leader]) if view.leader in nodes else None
     return {
         NodeId(node): release_of(status)

@@ -23,6 +23,7 @@ from raftlog.admin.record_groups import RECORD_GROUPS
 from raftlog.admin.split_progress import SPLITS
 from raftlog.admin.table_sizes import TABLE_SIZES
 from raftlog.core.ids import META_GROUP
+from raftlog.core.versions import why_too_old
 from raftlog.node.conditions import DEPLOYMENT_NOTICES
 from raftlog.node.placement.status import PlacementStatus
 from raftlog.util.text import natural_key
@@ -273,6 +274,9 @@ def waiting_versions(view: GroupView) -> Iterator[str]:
     capabilities = {
         node.name: node.can if view.group == META_GROUP else status.can for node, status in view.replicas
     }
+    for name, capability in capabilities.items():
+        if capability.level and (reason := why_too_old(name, capability.level)):
+            yield reason
     for label, in_force, supported in (
         (
             "feature level",

@@ -13,6 +13,8 @@ class Constraints(msgspec.Struct, frozen=True, kw_only=True):
     """Whether this node keeps the group at its command version, because its class has yet to be checked."""
     holds_level: bool = False
     """Whether this node keeps the feature level from rising, so that its operator can still roll back."""
+    holds_gate: bool = False
+    """Whether that also keeps a majority from raising an old level. A standby may need the group to serve first."""
     holds_log: bool = False
     """Whether this node, as leader, appends only no-ops of its driver, because the state crosses to other code."""
     campaigns_undeferred: bool = False

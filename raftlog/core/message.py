@@ -157,6 +157,10 @@ class HeartbeatAck(Envelope, frozen=True, kw_only=True):
     """The digest at which the sender's replay has halted, if it has."""
     serving: bool = False
     """Whether the sender's front end could serve the group's clients if the sender led."""
+    level: int = 0
+    """The feature level of the sender's release, while `versions` offers a lower level. Otherwise 0."""
+    holds_gate: bool = False
+    """Whether the sender objects to raising a level below `OLDEST_LEVEL`, because its replay has yet to prove right."""
 
 
 class ReadIndexRequest(Envelope, frozen=True, kw_only=True):

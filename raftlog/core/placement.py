@@ -24,7 +24,6 @@ import msgspec
 from raftlog.core.ids import NOTHING, EntryId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.membership import Membership
 from raftlog.core.split import ParentReport
-from raftlog.core.versions import STEERS_MOVES, Versions
 
 DEFAULT_REPLICAS = 3
 _MAX_DEFAULT_REPLICAS = 7
@@ -160,16 +159,6 @@ class PlacementChange(msgspec.Struct, frozen=True, kw_only=True):
     """The state machine or shard whose move is cancelled."""
     unpin: str = ""
     """The state machine or shard that may be balanced again."""
-
-    def why_unsupported(self, versions: Versions) -> str:
-        """Return why a cluster with these versions cannot make the change, or an empty string if it can."""
-        sets_limit = (self.moves_per_minute, self.bytes_per_second) != (None, None)
-        if (sets_limit or self.move or self.cancel or self.unpin) and versions.level < STEERS_MOVES:
-            return (
-                f"the cluster is at feature level {versions.level}, and moving, cancelling and limiting need "
-                f"{STEERS_MOVES}: upgrade every node first (`raftlog docs upgrading`)"
-            )
-        return versions.why_no_placement()
 
 
 class ReportRequest(msgspec.Struct, frozen=True):

@@ -50,7 +50,7 @@ from raftlog.core.state import State
 from raftlog.core.state.snapshot_install import can_replace_state, find_conflict, install, reinstall
 from raftlog.core.state.state import NO_EFFECTS
 from raftlog.core.status import Status
-from raftlog.core.versions import FAILS_OVER_FAST, FIRST_RELEASE, OutdatedRelease, Versions
+from raftlog.core.versions import FIRST_RELEASE, OutdatedRelease, Versions
 
 _CAMPAIGNING: Final = PreCandidate, Candidate
 
@@ -255,8 +255,8 @@ class Raft:
         If `node` leads, this node campaigns and votes without waiting for a timeout, as far as its promises allow.
         """
         self._advance_clock(now)
-        is_enabled = self.state.membership.versions.level >= FAILS_OVER_FAST
-        if is_enabled and isinstance(self.role, Follower) and self.role.leader == node:
+        # The lease of an old release's leader does not allow for an early election.
+        if not self.state.has_old_level and isinstance(self.role, Follower) and self.role.leader == node:
             self.role.on_leader_lost()
             self._report_leadership(f"lost its connections to {node:016x}")
 

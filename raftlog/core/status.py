@@ -27,6 +27,10 @@ class PeerStatus(msgspec.Struct, frozen=True):
     """The versions that the follower supports, or None if it has not reported them yet."""
     silent: bool = False
     """Whether the leader has not heard from the follower for an election timeout."""
+    level: int = 0
+    """The feature level of the follower's release, or 0 if it has not reported that yet."""
+    holds_gate: bool = False
+    """Whether the follower objects to raising a level below `OLDEST_LEVEL`."""
 
 
 class ClockOffset(msgspec.Struct, frozen=True):

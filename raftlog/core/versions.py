@@ -40,6 +40,8 @@ LEVEL = 12
 A new kind of entry or message, a field that must not be ignored, or a new command of the session table needs a
 higher level. Code that uses the feature checks `Membership.versions` first.
 """
+OLDEST_LEVEL = 11
+"""The feature level of the previous release, and the lowest at which a group serves (see `LevelGate`)."""
 
 SHARES_FILES = 3
 """The first level at which snapshots share files."""
@@ -197,42 +199,6 @@ class Versions(msgspec.Struct, frozen=True, array_like=True):
         """Return the field-by-field maximum of these versions and `other`."""
         return Versions(max(self.level, other.level), max(self.command_version, other.command_version))
 
-    def why_single_group(self) -> str:
-        """Return why a cluster with these versions cannot have several groups, or an empty string if it can."""
-        if self.level >= MANY_GROUPS:
-            return ""
-        return (
-            f"the cluster is at feature level {self.level}, and several state machines need {MANY_GROUPS}: "
-            "upgrade every node first (`raftlog docs upgrading`)"
-        )
-
-    def why_no_placement(self) -> str:
-        """Return why a cluster with these versions cannot place or shard state machines, or an empty string."""
-        if self.level >= PLACES_GROUPS:
-            return ""
-        return (
-            f"the cluster is at feature level {self.level}, and placement and shards need {PLACES_GROUPS}: "
-            "upgrade every node first (`raftlog docs upgrading`)"
-        )
-
-    def why_no_splits(self) -> str:
-        """Return why a cluster with these versions cannot split or place an existing state machine, or ""."""
-        if self.level >= SPLITS_SHARDS:
-            return ""
-        return (
-            f"the cluster is at feature level {self.level}, and splitting or placing an existing state machine needs "
-            f"{SPLITS_SHARDS}: upgrade every node first (`raftlog docs upgrading`)"
-        )
-
-    def why_no_attached_groups(self) -> str:
-        """Return why a cluster with these versions cannot attach groups to a state machine, or an empty string."""
-        if self.level >= ATTACHES_GROUPS:
-            return ""
-        return (
-            f"the cluster is at feature level {self.level}, and attached groups need {ATTACHES_GROUPS}: "
-            "upgrade every node first (`raftlog docs upgrading`)"
-        )
-
     def why_unsupported(self, needs: Versions) -> str:
         """Return why a node with these versions cannot serve a group that `needs` others, or an empty string."""
         if self.level < needs.level:
@@ -251,6 +217,16 @@ class Versions(msgspec.Struct, frozen=True, array_like=True):
 
 FIRST_RELEASE = Versions()
 """The versions that every release supports."""
+
+
+def why_too_old(node: str, level: int) -> str:
+    """Return why this release cannot work with a node that supports a feature level, or an empty string if it can."""
+    if level >= OLDEST_LEVEL:
+        return ""
+    return (
+        f"{node} runs too old a release: it offers feature level {level}, and this release works only with level "
+        f"{OLDEST_LEVEL} or higher. Upgrade {node} (`raftlog docs upgrading`)"
+    )
 
 
 def common_versions(supported_versions: Iterable[Versions]) -> Versions:

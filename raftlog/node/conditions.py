@@ -36,6 +36,10 @@ class Problem(StrEnum):
     """A migration raised, so the unmigrated state is served."""
     NOT_APPLYING = auto()
     """Applying has stopped, or waits for a long command."""
+    OLD_DATA = auto()
+    """An old release's data is not served until its feature level has risen."""
+    OLD_MEMBER = auto()
+    """A member runs a release before the previous one."""
     OUTDATED = auto()
     """The log needs a newer release or class."""
     QUERIES_ABANDONED = auto()
@@ -101,8 +105,6 @@ class Notice(StrEnum):
     """A switch of code is held up."""
     FIELD_IGNORED = auto()
     """In the last hour, a client that declares no signatures has sent a field that the class in force lacks."""
-    HANDLERS_WAIT = auto()
-    """Handlers get no events until all nodes are upgraded."""
     HOST_DIFFERS = auto()
     """The node runs the code in force with another library or data file, or has diverged in other surroundings."""
     STATE_UNVERIFIED = auto()

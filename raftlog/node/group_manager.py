@@ -20,7 +20,7 @@ from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, Node
 from raftlog.core.membership import REPLACES_LOG, Membership
 from raftlog.core.placement import Placement
 from raftlog.core.topology import GroupName
-from raftlog.core.versions import MANY_GROUPS, PLACES_GROUPS, OutdatedRelease, Versions
+from raftlog.core.versions import OutdatedRelease, Versions
 from raftlog.machine.builtin.groups import FirstMachine, Groups, MachineNotChanged, may_be_removed_name
 from raftlog.machine.call_errors import CallError, CallFailed, call_error
 from raftlog.machine.calls import decode_result, encode_call
@@ -309,8 +309,6 @@ class GroupManager:
         listed = await self.changeable_list()
         state = self._meta_replica.raft.state
         cluster = state.membership
-        if problem := cluster.versions.why_single_group():
-            raise MachineNotChanged(problem)
         if cluster.joint or state.memberships[-1].index > state.committed:
             raise CallFailed("add", Refusal("a membership change is in progress: try again"))
         memberships = []
@@ -373,16 +371,10 @@ class GroupManager:
     @property
     def awaited(self) -> list[str]:
         """The names of declared state machines that are not listed yet. Requests cannot be routed until they are."""
-        if not self._declared or not self._can_add_declared:
+        if not self._declared:
             return []
         known = {*self.listed.removed_names, *(group.machine_name for group in self.listed.groups)}
         return [name for name in self._declared if name not in known]
-
-    @property
-    def _can_add_declared(self) -> bool:
-        return self._meta_replica.membership.versions.level >= (
-            PLACES_GROUPS if self._layouts else MANY_GROUPS
-        )
 
     async def add_declared(self, add_placed: AddPlaced) -> None:
         """Add the declared state machines that the cluster has never had, in order, as soon as possible."""
@@ -400,7 +392,7 @@ class GroupManager:
         if self.awaited and not await self.catch_up():
             return False
         if not (names := self.awaited):
-            return self._can_add_declared
+            return True
         machines = [NewMachine.of(name, self._declared[name]) for name in names]
         unplaced = list(takewhile(lambda machine: machine.name not in self._layouts, machines))
         try:

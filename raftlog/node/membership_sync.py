@@ -163,6 +163,8 @@ class MembershipFollower:
 
     def _propose_next_change(self, cluster: Membership) -> None:
         raft, context = self._replica.raft, self._replica.context
+        if raft.state.is_behind_gate:
+            return
         for changes in steps_towards(raft.state.membership, cluster):
             # Address changes are forced, because group 0 has committed them already.
             only_updates = all(isinstance(change, Describe) for change in changes)

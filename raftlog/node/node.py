@@ -865,12 +865,15 @@ class Node:
         The previous release does not start if any one group has risen.
         """
         replicas = self._replicas.values()
-        holds = any(replica.state.replay.holds_level for replica in replicas) or any(
+        lacks_group = any(
             group not in self._replicas and self.wal.count(group) for group in self.wal.groups()
         )
+        holds = lacks_group or any(replica.state.replay.holds_level for replica in replicas)
+        holds_gate = holds and (lacks_group or any(replica.state.replay.holds_gate for replica in replicas))
         for replica in replicas:
-            if replica.raft.state.constraints.holds_level != holds:
-                replica.raft.constrain(holds_level=holds)
+            constraints = replica.raft.state.constraints
+            if (constraints.holds_level, constraints.holds_gate) != (holds, holds_gate):
+                replica.raft.constrain(holds_level=holds, holds_gate=holds_gate)
 
     def _still_votes(self) -> bool:
         """Return whether this node still votes in a group other than group 0, which may need it to elect a leader."""

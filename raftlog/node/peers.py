@@ -15,7 +15,6 @@ from raftlog.core.membership import Member, MembershipAt
 from raftlog.core.message import AppendRequest, Envelope, Heartbeat
 from raftlog.core.placement import NodeReport, ReportRequest
 from raftlog.core.settings import Settings
-from raftlog.core.versions import ANNOUNCES_MEMBERS
 from raftlog.machine.call_signatures import check_declarations
 from raftlog.node.coalesced_heartbeats import HeartbeatCoalescer
 from raftlog.node.conditions import Condition, Problem
@@ -235,8 +234,7 @@ class Peers:
         if (listed := self._context.wal.listed).changes:
             for node in non_members:
                 self._context.send(listed, node)
-                if members.membership.versions.level >= ANNOUNCES_MEMBERS:
-                    self._context.send(members, node)
+                self._context.send(members, node)
 
     def _addresses_of_former_members(self, former: Sequence[NodeId]) -> dict[NodeId, str]:
         """Return the announced addresses of nodes that have left group 0, since no command can update those."""

@@ -52,6 +52,7 @@ class ReplicaView(msgspec.Struct, frozen=True, kw_only=True):
     members: tuple[NodeId, ...] = ()
     voters: tuple[NodeId, ...] = ()
     level: int = 0
+    """Read only by nodes of 0.6.0."""
     restored_at: Index = 0
     events: EventBatch = EventBatch()
     withheld: frozenset[int] | None = None

@@ -118,7 +118,9 @@ class Replica:
             group,
             self.raft,
             settings.heartbeat,
-            lambda: self.for_callers(self.apply_queue.problem or self.deployer.obstacle),
+            lambda: self.for_callers(
+                self.apply_queue.problem or self.deployer.obstacle or self.state.level_gate.why_closed
+            ),
         )
         self.signatures = SignatureCheck(self.raft, self.applier, lambda: self.state.may.validate)
         self.command_versions = CommandVersions(self.raft, self.applier, self._errors, self.signatures)
@@ -154,7 +156,6 @@ class Replica:
             self.state,
             self.deployer,
             self.signatures,
-            self.proposals.handlers,
             self.quota,
             self.apply_queue.table_watch,
             self.deployer.table_space,

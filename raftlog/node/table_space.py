@@ -13,7 +13,7 @@ from typing import Final
 from raftlog.core.deployment import CodeReport, encode_table_limit
 from raftlog.core.ids import NOTHING, EntryId, Micros, NodeId
 from raftlog.core.ready import Proposed
-from raftlog.core.versions import LIMITS_ALL_STATES, SHARES_TABLES
+from raftlog.core.versions import LIMITS_ALL_STATES
 from raftlog.machine.saving import scratch_space
 from raftlog.node.conditions import Condition, Notice
 from raftlog.node.state.replica_state import ReplicaState
@@ -128,11 +128,7 @@ class TableSpace:
         """Append the limit that the leader and a quorum have space for, if that has changed enough."""
         raft, state = self._replica.raft, self._replica.raft.state
         is_pending = state.term == self._appended.term and self._replica.applied < self._appended.index
-        if (
-            is_pending
-            or state.membership.versions.level < SHARES_TABLES
-            or self._replica.applier.gate.deployment is None
-        ):
+        if is_pending or self._replica.applier.gate.deployment is None:
             return
         limits = {node: each.table_limit for node, each in reports.items() if each.table_limit}
         own, quorum = limits.get(state.node), state.membership.quorum

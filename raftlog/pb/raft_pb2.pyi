@@ -1290,6 +1290,8 @@ class HeartbeatAck(_message.Message):
     WALL_FIELD_NUMBER: _builtins.int
     UNREPRODUCED_FIELD_NUMBER: _builtins.int
     SERVING_FIELD_NUMBER: _builtins.int
+    LEVEL_FIELD_NUMBER: _builtins.int
+    HOLDS_GATE_FIELD_NUMBER: _builtins.int
     round: _builtins.int
     applied: _builtins.int
     digest: _builtins.int
@@ -1307,6 +1309,10 @@ class HeartbeatAck(_message.Message):
     """the sender's wall clock, in microseconds since the Unix epoch; 0: not reported"""
     serving: _builtins.bool
     """the sender's front end could serve the group's clients if the sender led"""
+    level: _builtins.int
+    """the feature level of the sender's release, while `versions` offers a lower level"""
+    holds_gate: _builtins.bool
+    """the sender objects to raising a level that is too old to serve"""
     @_builtins.property
     def checkpoints(self) -> _containers.RepeatedCompositeFieldContainer[Global___Checkpoint]: ...
     @_builtins.property
@@ -1343,10 +1349,12 @@ class HeartbeatAck(_message.Message):
         wall: _builtins.int = ...,
         unreproduced: Global___Unreproduced | None = ...,
         serving: _builtins.bool = ...,
+        level: _builtins.int = ...,
+        holds_gate: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_wants", b"_wants", "origin", b"origin", "state_digest", b"state_digest", "unreproduced", b"unreproduced", "versions", b"versions", "wants", b"wants"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wants", b"_wants", "applied", b"applied", "checkpoints", b"checkpoints", "digest", b"digest", "for_reads", b"for_reads", "full", b"full", "origin", b"origin", "passed_over", b"passed_over", "round", b"round", "serving", b"serving", "state_digest", b"state_digest", "unfit", b"unfit", "unreproduced", b"unreproduced", "versions", b"versions", "wall", b"wall", "wants", b"wants"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_wants", b"_wants", "applied", b"applied", "checkpoints", b"checkpoints", "digest", b"digest", "for_reads", b"for_reads", "full", b"full", "holds_gate", b"holds_gate", "level", b"level", "origin", b"origin", "passed_over", b"passed_over", "round", b"round", "serving", b"serving", "state_digest", b"state_digest", "unfit", b"unfit", "unreproduced", b"unreproduced", "versions", b"versions", "wall", b"wall", "wants", b"wants"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__wants: _TypeAlias = _typing.Literal["wants"]  # noqa: Y015
     _WhichOneofArgType__wants: _TypeAlias = _typing.Literal["_wants", b"_wants"]  # noqa: Y015

@@ -438,9 +438,6 @@ class OperatorService:
         method = getattr(type(replica.applier.machine), "begin_checkpoint", None)
         if method is None or replica.applier.last_checkpoint is None:
             return BegunCheckpoint()
-        # Nodes of earlier releases lack the command.
-        if reason := node.replica(META_GROUP).membership.versions.why_no_attached_groups():
-            raise CallRefused(Code.FAILED_PRECONDITION, reason)
         command = Command(0, 0, 0, MACHINE, version_of(method), encode_call(method))
         replica.context.schedule_run()
         results: Sequence[Result] = await future_of_callback(partial(replica.proposals.submit, (command,)))

@@ -14,7 +14,7 @@ _AGGREGATE_METHODS = ("__init__", "step", "inverse", "value", "finalize")
 
 @dataclass(frozen=True)
 class SqlFunction:
-    """An entry of `SqlMachine.sql_functions`. Needs feature level 7.
+    """An entry of `SqlMachine.sql_functions`.
 
     The result must depend only on the arguments, or the replicas diverge. The step limit does not count the
     function's work. An exception fails the statement, as in `sqlite3`.

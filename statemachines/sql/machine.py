@@ -434,9 +434,7 @@ class Sql(LinkedTables):
 
     def _needs_dry_run(self, command: bytes) -> bool:
         tables = self._database.tables_with_reading_triggers() if self._database else frozenset[str]()
-        if not (
-            super()._needs_dry_run(command) or (self._can_log_failures and may_be_costly(command, tables))
-        ):
+        if not (super()._needs_dry_run(command) or may_be_costly(command, tables)):
             return False
         call = decode_call(command)
         # The statements of an interactive transaction have had their dry run.
@@ -450,14 +448,10 @@ class Sql(LinkedTables):
 
     def _rejection_of(self, command: bytes, reason: str) -> Result:
         """Fail a client's statements at once, as SQLite does. Other commands, such as a connector's, are retried."""
-        if not (self._can_log_failures and self._scripts_in(command)):
+        if not self._scripts_in(command):
             return super()._rejection_of(command, reason)
         step = Step(f"{reason}. None of the request's statements was applied")
         return Result(Kind.OK, msgspec.msgpack.encode(Commit(Transaction(0, 0, purpose="fail"), [step])))
-
-    @property
-    def _can_log_failures(self) -> bool:
-        return self._leader_view is None or (self._leader_view.feature_level() or 0) >= _ONCE_LEVEL
 
     def _scripts_in(self, command: bytes) -> list[str]:
         """Return the SQL that a client has sent in a command."""

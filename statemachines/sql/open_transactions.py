@@ -45,7 +45,6 @@ from statemachines.sql.commit_pipeline import CommitPipeline, QueuedCommit
 from statemachines.sql.errors import Outdated, StepsNeeded
 from statemachines.sql.transaction_steps import (
     GUARDED_ROWS_LEVEL,
-    KEY_MODES_LEVEL,
     Failure,
     Step,
     StepAnswer,
@@ -71,8 +70,6 @@ _MAX_LOG_BYTES = 1 << 30
 _CHANGES_PER_CHECK = 1000
 """The number of commands between two checks of the write-ahead log's size."""
 _MIN_WAITERS_TO_BATCH = 2
-_REPLACEMENTS_LEVEL = 11
-"""The feature level from which the drop of a replaced table runs no actions, even with foreign keys on."""
 
 
 class _ActionsSeen(Exception):
@@ -424,7 +421,7 @@ class OpenTransactions:
         if (
             txn.transaction.foreign_keys
             and SqlStatement.of(step.sql).changes_schema
-            and not (self._level >= KEY_MODES_LEVEL and txn.transaction.key_mode_in(db))
+            and not txn.transaction.key_mode_in(db)
             and (self._level < GUARDED_ROWS_LEVEL or _may_rename_without_references(txn))
         ):
             earlier_sql = [earlier.sql for earlier in txn.steps]
@@ -462,8 +459,7 @@ class OpenTransactions:
             txn.dry_run = self._pipeline.begin_dry_run()
         else:
             txn.dry_run = db.begin_trial(db.context, foreign_keys=txn.transaction.foreign_keys)
-        if self._level >= _REPLACEMENTS_LEVEL:
-            db.watch_drops(txn.dry_run, txn.replaced_drops, txn.transaction.key_mode_in(db), self._level)
+        db.watch_drops(txn.dry_run, txn.replaced_drops, txn.transaction.key_mode_in(db), self._level)
         txn.runner = self._new_runner(db, txn, reads=False)
         if not txn.steps:
             return

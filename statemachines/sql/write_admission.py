@@ -20,8 +20,6 @@ from statemachines.sql.write_lock import WriteLock
 FAILOVER_SECONDS = 0.6
 """How long a new leader serves only the writers that its predecessor had admitted, whose clients reconnect by then."""
 _FAILOVER_POLL_SECONDS = 0.01
-_FORWARDS_LEVEL = 9
-"""The feature level from which every leader grants its lock through followers. Below it, a follower uses its own."""
 LEVEL_PROBE: Final = Step("pragma recursive_triggers = 1")
 """The statement that a driver commits to learn the feature level, perhaps while its own transaction has the lock."""
 
@@ -115,11 +113,7 @@ class WriteAdmission:
         if not self._view.caller.may_write():  # its commit will be rejected, so nobody should wait for it
             return
         seconds_left = self.failover_seconds_left()
-        if (
-            seconds_left is None
-            and options.has_leader_lock
-            and (self._view.feature_level() or 0) >= _FORWARDS_LEVEL
-        ):
+        if seconds_left is None and options.has_leader_lock:
             self._remote_holder = transaction, self._view.caller
             return
         if seconds_left is None and options.needs_leader:

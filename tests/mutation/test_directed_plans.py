@@ -31,7 +31,6 @@ from jepsen_like.sim.plan import Archiving, Combination, Linking, Plan, Snapshot
 from jepsen_like.sim.swarm.archives import COPY, SOURCE, UNLIMITED_LOG
 from jepsen_like.sim.verdict import Run
 from raftlog.core.settings import Settings
-from raftlog.core.versions import LEVEL
 from raftlog.testing.network import NetworkConditions
 from tests.jepsen_like.sim.node.plan_builders import SECOND, deposed_leader_plan, plan
 from tests.support import ROOT
@@ -75,7 +74,7 @@ def watched(*faults: AnyFault, voters: int = 3, features: tuple[str, ...] = ()) 
         machine="journals",
         resets="crashes",
         workload=Workload(clients=2, rate=2.0, keys=6),
-        combination=Combination(features=("watches", *features), has_kafka=False, last_level=LEVEL - 1),
+        combination=Combination(features=("watches", *features), has_kafka=False),
     )
 
 
@@ -125,7 +124,7 @@ PLANS = {
         Deploy(at=3 * SECOND, gap=0, down=10_000, nodes=("n1",), accepts=True),
         seconds=4,
         machine="journals",
-        combination=Combination(features=(), has_kafka=False, last_level=LEVEL - 1),
+        combination=Combination(features=(), has_kafka=False),
     ),
     # A log of the last release names no code, so each node switches at another index.
     "state_of_earlier_code_is_kept": replace(DEPLOYMENT, last_release=("n1", "n2", "n3")),

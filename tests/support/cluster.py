@@ -28,7 +28,7 @@ from raftlog.core.group_list import ListedGroup
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.settings import Settings
-from raftlog.core.versions import LEVEL, Versions
+from raftlog.core.versions import LEVEL, OLDEST_LEVEL, Versions
 from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.state_machine import Context, StateMachine
@@ -84,7 +84,7 @@ class SimulatedCluster:
         snapshot_builder: SnapshotBuilder | None = None,
         groups: tuple[GroupId, ...] = (META_GROUP,),
         level: int = LEVEL,
-        first_level: int = 1,
+        first_level: int | None = None,
     ) -> None:
         """Create the hosts without starting their nodes.
 
@@ -92,7 +92,7 @@ class SimulatedCluster:
             weather: the latency and faults of the network.
             non_members: the number of extra hosts, which `start` leaves stopped.
             level: the feature level that nodes support from their next start on.
-            first_level: the feature level with which the log begins.
+            first_level: the feature level with which the log begins; by default at most the previous release's.
         """
         loop = asyncio.get_running_loop()
         assert isinstance(loop, SimLoop), "a world needs virtual time"
@@ -108,7 +108,7 @@ class SimulatedCluster:
         self.groups = groups
         self.cluster = cluster
         self.level = level
-        self._versions = Versions(first_level)
+        self._versions = Versions(first_level or min(level, OLDEST_LEVEL))
         self.part_size = PART_SIZE
         """The size of snapshot parts, for nodes from their next start on."""
         self.log: list[str] = []

@@ -9,7 +9,6 @@ from raftlog.core.group_list import GroupList
 from raftlog.core.membership_change import AddLearner
 from raftlog.core.placement import PlacementChange
 from raftlog.core.split import Split, running_split
-from raftlog.core.versions import ATTACHES_GROUPS, PLACES_GROUPS
 from raftlog.machine.call_errors import CallError
 from raftlog.machine.naming import spec_of_class
 from raftlog.machine.result import Kind
@@ -30,7 +29,7 @@ from tests.support.tally import Tally
 
 async def add_placed(world: SimulatedCluster, name: str, machine: type, *, shards=0, replicas=3) -> list[int]:
     """Add a placed state machine, wait until its groups have leaders, and return the groups."""
-    await until(lambda: leader_of(world).node.status().membership.versions.level >= PLACES_GROUPS)
+    await until(lambda: leader_of(world).node.status().membership.versions.level == world.level)
     first = await _at_leader(
         world,
         lambda node: node.placer.add(name, spec_of_class(machine), machine, shards=shards, replicas=replicas),
@@ -44,7 +43,7 @@ async def add_attached(
     world: SimulatedCluster, name: str, machine: type, count: int, *, replicas=0
 ) -> list[int]:
     """Attach groups to a state machine until it has `count`, wait until they have leaders, and return them all."""
-    await until(lambda: leader_of(world).node.status().membership.versions.level >= ATTACHES_GROUPS)
+    await until(lambda: leader_of(world).node.status().membership.versions.level == world.level)
     await _at_leader(
         world,
         lambda node: node.placer.attach(name, spec_of_class(machine), machine, count, replicas=replicas),
@@ -127,7 +126,9 @@ async def _at_leader(world: SimulatedCluster, request):
 
 async def begin_split(world: SimulatedCluster, name: str, shards: int, **options) -> Split:
     await until(
-        lambda: (host := current_leader(world)) and not host.node.status().membership.versions.why_no_splits()
+        lambda: (
+            (host := current_leader(world)) and host.node.status().membership.versions.level == world.level
+        )
     )
     return await _at_leader(world, lambda node: node.splits.begin(name, shards, **options))
 

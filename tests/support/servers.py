@@ -11,7 +11,6 @@ from raftlog.admin.backup.restore import restore
 from raftlog.core.ids import ClusterId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.settings import Settings
-from raftlog.core.versions import MANY_GROUPS
 from raftlog.machine.state_machine import StateMachine
 from raftlog.server import Address, ServeOptions, Server
 from raftlog.storage import LocalDisk
@@ -65,7 +64,7 @@ async def _until_all_are_led(server: Server) -> None:
     async def are_led() -> bool:
         node = server.node
         first = node.status()
-        has_level = first.membership.versions.level >= MANY_GROUPS
+        has_level = first.membership.versions.level >= server.options.level
         is_settled = has_level and first.committed_membership_index == first.membership_index
         runs_all = node.knows_all_machines and not node.machines.awaited
         return is_settled and runs_all and all(map(node.is_group_serving, node.groups()))

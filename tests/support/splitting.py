@@ -136,7 +136,7 @@ async def copy_directory(host, folder):
 
 
 async def operator_of(world):
-    await until(lambda: not leader_of(world).node.status().membership.versions.why_no_splits())
+    await until(lambda: leader_of(world).node.status().membership.versions.level == world.level)
     return members_of(world)
 
 

@@ -207,9 +207,6 @@ class ProcessCluster(RaftlogCluster[Host]):
 
         async def is_added() -> bool:
             try:
-                # A new cluster raises its feature level after its first election.
-                if (await members.view()).membership.versions.why_no_placement():
-                    return False
                 await add_machine(
                     members,
                     flag,
@@ -231,8 +228,6 @@ class ProcessCluster(RaftlogCluster[Host]):
 
         async def is_split() -> bool:
             try:
-                if (await members.view()).membership.versions.why_no_splits():
-                    return False
                 is_placed = any(row.name == name and row.replicas for row in await list_machines(members))
                 default = 0 if is_placed else min(DEFAULT_REPLICAS, len(self.members))
                 # A test wants to see what its calls do afterwards.

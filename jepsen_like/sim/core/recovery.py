@@ -20,7 +20,7 @@ from raftlog.core.ids import Micros, Term
 from raftlog.core.leadership.log_clock import LARGE_LAG
 from raftlog.core.leadership.transfer import FIT_TIMEOUTS
 from raftlog.core.state.wall_clocks import TOLERANCE
-from raftlog.core.versions import REPORTS_CLOCK
+from raftlog.core.versions import FIRST_RELEASE, OLDEST_LEVEL
 from raftlog.testing.network import NetworkConditions
 
 OPERATIONS = 10
@@ -64,7 +64,7 @@ class Recovery:
         self._wait_for_membership_changes(span)
         self._wait_for_operations(span)
         self._wait_for_convergence(span)
-        if self._cluster.committed_membership.membership.versions.level >= REPORTS_CLOCK:
+        if self._cluster.committed_membership.membership.versions.level >= OLDEST_LEVEL:
             self._check_log_time(span)
         self._wait_for_preferred_leader(FIT_TIMEOUTS * self._timeout + span)
         leader, term = self._wait_for_leader(0)
@@ -295,6 +295,9 @@ def heal(context: CoreContext, cluster: Cluster) -> list[Host]:
         if host.process is not None and random.random() < 0.5:
             cluster.crash(host, power=True)
     upgrading = any(membership.versions == NEXT_RELEASE for membership in cluster.possible_memberships)
+    # Upgraded nodes pass the level gate without waiting for an older release.
+    supported = {host.versions for host in context.hosts.values()}
+    upgrading |= {FIRST_RELEASE, NEXT_RELEASE} <= supported
     for host in healed:
         if upgrading and host.versions != NEXT_RELEASE:
             # A node of the earlier release applies nothing from the upgrade on: an operator has to upgrade it.

@@ -32,7 +32,7 @@ from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Micros, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.split import replacing_split
 from raftlog.core.topology import machine_name_in
-from raftlog.core.versions import FIRST_RELEASE, LEVEL, Versions
+from raftlog.core.versions import FIRST_RELEASE, LEVEL, OLDEST_LEVEL, Versions
 from raftlog.machine.state_machine import StateMachine
 from raftlog.testing.admin_port import SimAdminPort
 from raftlog.testing.clock import EPOCH
@@ -230,7 +230,7 @@ class NodeTierContext:
         """The cluster's initial membership."""
         ids = tuple(map(NodeId, range(1, self.founders + 1)))
         first, early = self.machines.first, self.plan.founded_early
-        level = self.plan.last_level if self.plan.last_release else LEVEL
+        level = OLDEST_LEVEL if self.plan.last_release else LEVEL
         return Membership(
             voters=ids[: self.plan.voters],
             learners=ids[self.plan.voters :],

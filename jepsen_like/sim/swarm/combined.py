@@ -15,7 +15,6 @@ from jepsen_like.sim.swarm.settings import network_conditions
 from jepsen_like.sim.swarm.single_faults import draw_fault
 from raftlog.core.ids import Micros
 from raftlog.core.settings import Settings
-from raftlog.core.versions import LEVEL
 
 FIRST_COMBINED_SEED = 1_000_000_000
 _TIMEOUT: Micros = 400_000
@@ -47,9 +46,7 @@ def generate_combined_plan(seed: int, features: Sequence[Feature], max_span: Mic
         ),
         workload=Workload(clients=2, rate=2.0, keys=6, watchers=1),
         placement=Placing(repair_after=6 * _TIMEOUT),
-        combination=Combination(
-            features=tuple(feature.name for feature in features), has_kafka=has_kafka, last_level=LEVEL - 1
-        ),
+        combination=Combination(features=tuple(feature.name for feature in features), has_kafka=has_kafka),
     )
     if first != "journals":
         plan = with_faults(

@@ -24,7 +24,7 @@ from raftlog.core.ids import NodeId
 from raftlog.core.membership import Member, Membership, MembershipAt
 from raftlog.core.membership_change import AddLearner, Change, Describe, Remove
 from raftlog.core.ready import ChangeRefusal
-from raftlog.core.versions import Versions
+from raftlog.core.versions import OLDEST_LEVEL, Versions
 from raftlog.machine.state_machine import StateMachine
 
 _RETRY_SECONDS = 0.5
@@ -129,6 +129,11 @@ def _check_compatible(
             )
     if unsupported := supported.why_unsupported(view.membership.versions):
         raise CannotJoin(f"this node was not added to cluster {view.cluster:016x}: {unsupported}")
+    if (level := view.membership.versions.level) < OLDEST_LEVEL <= supported.level:
+        raise NotYet(
+            f"cluster {view.cluster:016x} is at feature level {level}, and this release works only with level "
+            f"{OLDEST_LEVEL} or higher: upgrade the cluster's members first (`raftlog docs upgrading`)"
+        )
 
 
 async def _check_further_machines(view: MembersView, load_class: LoadClass) -> None:

@@ -27,8 +27,6 @@ async def change_placement(members: Members, change: PlacementChange, *, timeout
     Example:
         await change_placement(members, PlacementChange(paused=True), timeout=10)
     """
-    if reason := change.why_unsupported((await members.wait_for_leader()).membership.versions):
-        raise ChangeNotDone(reason)
     return await members.request_from_leader(
         lambda address: members.operator.change_placement(address, change), timeout, check="raftlog placement"
     )

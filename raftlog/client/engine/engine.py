@@ -35,7 +35,7 @@ from raftlog.client.options import EngineOptions
 from raftlog.client.probes import ProbeStreams
 from raftlog.core.entry import KeyId
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
-from raftlog.machine.builtin.idempotency import FIRST_KEY_ID, NO_KEYS_YET, key_fields
+from raftlog.machine.builtin.idempotency import FIRST_KEY_ID, key_fields
 from raftlog.machine.builtin.sessions import NOT_RUN, PROBE
 from raftlog.machine.call_signatures import Accepted, Adaptation, accepted_in
 from raftlog.machine.event import BEGINNING, Position, history_of
@@ -679,9 +679,7 @@ class Engine:
             self._resolve(call, result)
             return
         if call.client_id >= FIRST_KEY_ID:
-            # A group below feature level 7 takes the key for the id of an unknown session.
-            has_no_keys = result.kind is Kind.SESSION_EXPIRED and not call.uncertain
-            self._resolve(call, NO_KEYS_YET if has_no_keys else result)
+            self._resolve(call, result)
             return
         if (
             result.kind is Kind.SESSION_EXPIRED

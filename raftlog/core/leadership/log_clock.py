@@ -12,7 +12,6 @@ import msgspec
 from raftlog.core.ids import Micros
 from raftlog.core.state import State
 from raftlog.core.state.wall_clocks import TOLERANCE
-from raftlog.core.versions import KEEPS_TIME
 
 SLEW = 10
 """While log time is ahead of the wall clock, it runs slower by `1 / SLEW`."""
@@ -75,8 +74,8 @@ class ClockDiscipline:
         if latest is not None:
             self.clock = self.clock.following(latest, now)
         lag = 0 if earliest is None else now + earliest - self.clock.at(now)
-        # Below `KEEPS_TIME` the gap between terms counts as a duration, so a step would end locks early.
-        if lag <= TOLERANCE or state.membership.versions.level < KEEPS_TIME:
+        # At old feature levels the gap between terms counts as a duration, so a step would end locks early.
+        if lag <= TOLERANCE or state.has_old_level:
             self._behind_since = None
             return 0
         if self._behind_since is None:

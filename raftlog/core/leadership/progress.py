@@ -53,6 +53,9 @@ class Progress:
     """Whether the follower needs an entry that is unreadable on the leader, so that no entries can be sent."""
     versions: Versions | None = None
     """The versions that the follower supports, or None before its first heartbeat response in this term."""
+    level: int = 0
+    """The feature level of the follower's release, or 0 before that response."""
+    holds_gate: bool = False
     origin: Origin = UNKNOWN_ORIGIN
     """The history of the code that produced the follower's state, as of its last heartbeat response."""
     full: bool = False

@@ -57,7 +57,6 @@ from raftlog.core.leadership.progress import LONG_AGO, Progress
 from raftlog.core.message import ReadIndexResponse
 from raftlog.core.ready import ReadRefused, ReadReleased
 from raftlog.core.state import State
-from raftlog.core.versions import FAILS_OVER_FAST
 from raftlog.core.witnesses import Witnesses
 
 LEASE_USE_TIMEOUTS = 10
@@ -161,10 +160,7 @@ class ReadIndex:
     def begin_round(self, number: int) -> None:
         """Record that a heartbeat round is being sent now, and assign the waiting reads to that round."""
         self._heartbeats.add(number, self._state.now)
-        if (
-            self._state.now >= self._lease_wanted_until
-            and self._state.membership.versions.level >= FAILS_OVER_FAST
-        ):
+        if self._state.now >= self._lease_wanted_until and not self._state.has_old_level:
             self._last_revocable = number
         if self.needs_round:
             self._reads.begin_round(number, self._state.committed)

@@ -24,7 +24,7 @@ from raftlog.core.membership_change import (
 from raftlog.core.ready import ChangeRefusal, ChangeRefused
 from raftlog.core.state import State
 from raftlog.core.status import PeerStatus
-from raftlog.core.versions import LOGS_SECRETS, Versions, common_versions
+from raftlog.core.versions import LOGS_SECRETS, OLDEST_LEVEL, Versions, common_versions
 
 
 class Reconfiguration:
@@ -94,6 +94,8 @@ class Reconfiguration:
                 self.caught_up(peer),
                 progress.versions,
                 not self._in_contact(peer),
+                progress.level,
+                progress.holds_gate,
             )
             for peer, progress in self._progress.items()
         )
@@ -208,6 +210,8 @@ class Reconfiguration:
                 wanted = self.begin(_promotion(self._members[node]), None, force=False)
                 if isinstance(wanted, Membership):
                     return wanted
+        if self._state.is_behind_gate:
+            return self._leave_old_level(newest.membership)
         return self._raise_versions(newest.membership)
 
     def _can_take_over(self, node: NodeId) -> bool:
@@ -219,6 +223,22 @@ class Reconfiguration:
         if state.chosen_leader is None or node in state.constraints.promotable_standbys:
             return True
         return progress.applied >= state.memberships[-1].index and not progress.unfit
+
+    def _leave_old_level(self, membership: Membership) -> Membership | None:
+        """Return the membership at `OLDEST_LEVEL` if a quorum offers that level and no member objects, otherwise None.
+
+        The group serves nothing until then, so it waits neither for silent members nor for older releases, which
+        then report that they are outdated.
+        """
+        state = self._state
+        peers = {node: self._progress[node] for node in state.peers if self._alive(node)}
+        offers = {node: peer.versions.level for node, peer in peers.items() if peer.versions is not None}
+        offers[state.node] = state.offered_versions.level
+        if offers[state.node] < OLDEST_LEVEL or any(peer.holds_gate for peer in peers.values()):
+            return None
+        if not membership.quorum.agrees(lambda node: offers.get(node, 0) >= OLDEST_LEVEL):
+            return None
+        return raise_versions(membership, [Versions(OLDEST_LEVEL)], membership.calls)
 
     def _raise_versions(self, membership: Membership) -> Membership | None:
         """Return a membership with higher versions if all members have recently reported support, otherwise None.

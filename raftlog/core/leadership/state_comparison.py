@@ -85,13 +85,11 @@ class StateComparison:
         """Return whether a comparable digest can be expected from the node.
 
         States are comparable only if the same code produced them. A follower's code history (`Origin`) is unknown
-        until its first response, while it restores a snapshot, and at feature level 1.
+        until its first response, and while it restores a snapshot.
         """
         if node == self._state.node:
             return True
         progress = self._progress[node]
-        if progress.versions is not None and progress.versions.level == 1:
-            return self._in_contact(node) and progress.origin == self._state.origin
         return self._in_contact(node) and may_compare(progress.origin, self._state.origin)
 
     @property

@@ -147,7 +147,7 @@ class Follower(Role):
     def delay_campaign(self) -> None:
         """Postpone campaigning until the pre-candidate has asked for votes, to avoid a split vote."""
         # In a new group the preferred voter retries so often that, if it cannot receive, it would block all others.
-        if self.state.term == 0 and self.state.has_groups_level:
+        if self.state.term == 0 and self.state.shares_node:
             return
         settings = self.state.settings
         campaign_duration = min(3 * settings.heartbeat, settings.election_timeout // 2)
@@ -485,6 +485,8 @@ def build_heartbeat_ack(state: State, message: Heartbeat) -> HeartbeatAck:
         unfit=state.unfit,
         serving=state.serving,
         versions=state.offered_versions,
+        level=state.versions.level if state.constraints.holds_level else 0,
+        holds_gate=state.constraints.holds_gate,
         origin=state.origin,
         state_digest=state_digest
         if state_digest is not None and state_digest.index == message.wants_state_digest

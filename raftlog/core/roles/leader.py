@@ -352,10 +352,10 @@ class Leader(Role):
         )
 
     def _is_idle(self) -> bool:
-        """Return whether heartbeats only maintain leadership, and all members support coalesced heartbeats."""
+        """Return whether heartbeats only maintain leadership, and so may be coalesced."""
         state, last = self.state, self.state.log.last.index
         if (
-            not state.has_groups_level
+            not state.shares_node
             or state.applied < last
             or self._transfer.pending
             or self._read_index.has_reads
@@ -507,6 +507,8 @@ class Leader(Role):
         """Record the status in a follower's heartbeat response, and retry a lost snapshot offer or append."""
         release = message.versions, message.origin
         is_late = message.round < progress.acked_round  # a late response may predate an upgrade
+        if not is_late:
+            progress.level, progress.holds_gate = message.level or message.versions.level, message.holds_gate
         if not is_late and (progress.versions, progress.origin) != release:
             progress.versions, progress.origin = release
             self._continue_change()

@@ -42,7 +42,7 @@ from raftlog.core.state.disk_health import DiskHealth
 from raftlog.core.state.fence import Fence
 from raftlog.core.state.log import Log
 from raftlog.core.state.wall_clocks import WallClocks
-from raftlog.core.versions import DIGESTS_WRITES, FIRST_RELEASE, MANY_GROUPS, REPORTS_CLOCK, Versions
+from raftlog.core.versions import DIGESTS_WRITES, FIRST_RELEASE, OLDEST_LEVEL, Versions
 
 
 class Outbox(msgspec.Struct):
@@ -251,9 +251,19 @@ class State:
         )
 
     @property
-    def has_groups_level(self) -> bool:
-        """Whether all members support the `MANY_GROUPS` features: coalesced heartbeats and preferred voters."""
-        return self.slot is not None or self.membership.versions.level >= MANY_GROUPS
+    def has_old_level(self) -> bool:
+        """Whether the members may be of any earlier release, so that the core keeps to plain Raft."""
+        return self.membership.versions.level < OLDEST_LEVEL
+
+    @property
+    def is_behind_gate(self) -> bool:
+        """Whether the group must leave its old level before this node serves it."""
+        return self.has_old_level and self.versions.level >= OLDEST_LEVEL
+
+    @property
+    def shares_node(self) -> bool:
+        """Whether the group may be one of many, which have coalesced heartbeats and preferred voters."""
+        return self.slot is not None or not self.has_old_level
 
     @property
     def only_voter(self) -> bool:
@@ -283,8 +293,7 @@ class State:
     @property
     def reported_wall(self) -> Micros:
         """The wall clock to report to other nodes, or 0 if this node reports none."""
-        reports = self.wall and self.versions.level >= REPORTS_CLOCK
-        return max(0, self.now + self.wall_offset) if reports else 0
+        return max(0, self.now + self.wall_offset) if self.wall else 0
 
     def record_clock(self, node: NodeId, wall: Micros, *, asked: Micros) -> None:
         """Record a wall clock reading that `node` took between monotonic time `asked` and now."""
@@ -308,6 +317,7 @@ class State:
             or self.leaving
             or self.constraints.cut_off
             or self.is_disputed
+            or self.is_behind_gate
             or not self._can_lead
         )
 
@@ -389,7 +399,7 @@ class State:
 
     @property
     def _campaigns_first(self) -> bool:
-        has_preferred_voter = self.slot is not None or (self.group == META_GROUP and self.has_groups_level)
+        has_preferred_voter = self.slot is not None or (self.group == META_GROUP and self.shares_node)
         return has_preferred_voter and self.node == self.preferred_voter
 
     @property

@@ -6,7 +6,6 @@ from functools import lru_cache
 
 from raftlog.core.entry import HANDLER, Command
 from raftlog.core.ids import Micros
-from raftlog.core.versions import FILLS_DEFAULTS, LEVEL
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.call_signatures import name_in
 from raftlog.machine.command_catalog import known_parameters, unknown_part
@@ -69,25 +68,23 @@ class CommandChecks:
                 )
         return rejections
 
-    def find_malformed(self, commands: Sequence[Command], level: int = LEVEL) -> list[int]:
+    def find_malformed(self, commands: Sequence[Command]) -> list[int]:
         """Return the positions of the commands that match no method of the state machine's class.
 
-        The commands must have passed `rejections`. `level` is the feature level at which they will be applied.
+        The commands must have passed `rejections`.
         """
         machine, malformed = self.machine_of(MACHINE), list[int]()
         if not isinstance(machine, Machine):
             return malformed  # it has no types to decode by
-        table, decode = machine._commands, machine._commands.decode
+        decode = machine._commands.decode
         # `rejections` has already decoded the bodies of at least this size.
         decoded_from = machine.checked_from if type(machine).check is Machine.check else sys.maxsize
-        if level < FILLS_DEFAULTS and table.has_forbidden_defaults:
-            decoded_from = sys.maxsize  # `check` accepts calls that this level rejects
         for position, command in enumerate(commands):
             if command.machine == MACHINE and len(command.body) < decoded_from:
                 try:
                     decode(command.body)
                 except USER_ERRORS:
-                    if level < FILLS_DEFAULTS or not _decodes_with_defaults(machine, command.body):
+                    if not _decodes_with_defaults(machine, command.body):
                         malformed.append(position)
         return malformed
 

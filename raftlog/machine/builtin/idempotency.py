@@ -24,7 +24,7 @@ import msgspec
 
 from raftlog.core.entry import HANDLER, Command, KeyId
 from raftlog.core.ids import Micros
-from raftlog.core.versions import HAS_HANDLERS, KNOWS_CALLERS, LEVEL, SHARES_KEYS
+from raftlog.core.versions import HAS_HANDLERS, LEVEL, SHARES_KEYS
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.values.codec import without_unset_fields
@@ -36,10 +36,6 @@ RETENTION: Final[Micros] = 24 * 3_600_000_000
 MIN_RETENTION: Final[Micros] = 120_000_000
 """How long a key is kept in any case. A full table rejects new keys rather than forget a key that is this recent."""
 
-NO_KEYS_YET: Final = refusal(
-    Kind.FAILED,
-    f"idempotency keys need feature level {KNOWS_CALLERS}, so nothing was changed: upgrade every node first",
-)
 
 # These results are replicated and hashed, so their texts must never change.
 KEY_REUSED: Final = refusal(

@@ -103,7 +103,7 @@ class CommandVersions:
         reason = f"the state machine is being migrated to version {self._version}"
         return {
             position: self._errors.rejected(reason, _MIGRATION_RETRY)
-            for position in (*rejected, *applier.checks.find_malformed(commands, applier.versions.level))
+            for position in (*rejected, *applier.checks.find_malformed(commands))
             if commands[position].machine == MACHINE
         }
 
@@ -128,9 +128,7 @@ class CommandVersions:
         All members know these commands, and they mean the same in that version. A command that fits no method is
         marked as `MALFORMED_VERSION`, because a later class might otherwise run the command when it replays the log.
         """
-        if malformed := self._applier.checks.find_malformed(
-            commands, self._raft.state.membership.versions.level
-        ):
+        if malformed := self._applier.checks.find_malformed(commands):
             marked = list(commands)
             for position in malformed:
                 marked[position] = msgspec.structs.replace(

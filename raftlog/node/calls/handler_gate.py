@@ -1,12 +1,11 @@
 """`HandlerGate`: what a leader does so that no event misses its handler, and no backlog grows without bound."""
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from raftlog.core.entry import HANDLER, Command
 from raftlog.core.ids import Micros, Term
 from raftlog.core.raft import Raft
-from raftlog.core.versions import HAS_HANDLERS
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.builtin.outbox import Declaration, Outbox, outbox_command
 from raftlog.machine.handler import handlers_of
@@ -14,7 +13,6 @@ from raftlog.machine.result import Result
 from raftlog.machine.seal import SEALED
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node.calls.error_replies import ErrorReplies
-from raftlog.node.conditions import Condition, Notice
 
 _RETRY_AFTER: Final[Micros] = 100_000
 
@@ -22,7 +20,7 @@ _RETRY_AFTER: Final[Micros] = 100_000
 class HandlerGate:
     """Declares the class's handlers once per term, and rejects commands while a handler's backlog is full.
 
-    Invariant: from `HAS_HANDLERS` on, the declaration precedes this leader's other commands in the log. Entries of one
+    Invariant: the declaration precedes this leader's other commands in the log. Entries of one
     term are committed in order, so the outbox queues the events of all those commands.
     """
 
@@ -45,7 +43,7 @@ class HandlerGate:
     def due_declaration(self) -> Command | None:
         """Return the command that this node must propose before any other, or None."""
         state = self._raft.state
-        if self.declared_in == state.term or not self._raft.leads or not self._is_supported:
+        if self.declared_in == state.term or not self._raft.leads:
             return None
         return outbox_command(Outbox.declare, self._history(), self.declarations)
 
@@ -68,14 +66,3 @@ class HandlerGate:
             for position, command in enumerate(commands)
             if command.machine == MACHINE and command.caller != HANDLER
         }
-
-    def conditions(self) -> Iterator[Condition]:
-        if self.declarations and self._raft.leads and not self._is_supported:
-            yield Condition(
-                Notice.HANDLERS_WAIT,
-                f"its handlers get no events until the cluster is at feature level {HAS_HANDLERS}: upgrade every node",
-            )
-
-    @property
-    def _is_supported(self) -> bool:
-        return self._raft.state.membership.versions.level >= HAS_HANDLERS

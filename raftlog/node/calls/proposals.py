@@ -306,7 +306,11 @@ class ProposalQueue:
         else:
             self._has_unchecked = True
         while queue and not self._transfer.is_changing_leader:
-            if not self._raft.leads:
+            if self._state.level_gate.is_closed and (reason := self._why_gated):
+                if self._raft.leads and now < self.feed.elected_at + self._settings.election_timeout:
+                    return  # a small group passes the gate in a moment
+                reject_all(queue.pop_batches(target), self._errors.rejected(reason, self._settings.heartbeat))
+            elif not self._raft.leads:
                 self._forward(queue.pop_batches(target), now)
             elif self._deployer.holds_commands:
                 if not (reason := self._deployer.why_stuck):
@@ -321,6 +325,13 @@ class ProposalQueue:
                 return
             else:
                 self._propose_entry(queue.pop_batches(target), now)
+
+    @property
+    def _why_gated(self) -> str:
+        """Why the level gate lets no command pass, or "". Once the level has risen, a follower forwards commands."""
+        is_gated = self._raft.leads or self._raft.state.is_behind_gate
+        reason = self._state.level_gate.why_closed if is_gated else ""
+        return reason and f"this node takes no commands yet, because {reason}"
 
     def _held_until(self, now: Micros) -> Micros | None:
         """Return the time until which to delay the queued commands, or None to propose them now."""

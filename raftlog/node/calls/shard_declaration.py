@@ -6,7 +6,7 @@ from raftlog.core.entry import Command
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import Term
 from raftlog.core.raft import Raft
-from raftlog.core.versions import CHECKS_SHARD_KEYS, DECLARES_SHARDS
+from raftlog.core.versions import CHECKS_SHARD_KEYS
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.builtin.shard_identity import SHARD_IDENTITY, ShardIdentity
 from raftlog.machine.protocols import KnowsItsShard
@@ -74,7 +74,7 @@ class ShardDeclaration:
         if self.declared_in == state.term or not self._raft.leads:
             return None
         listed = self._listed()
-        if state.membership.versions.level < DECLARES_SHARDS or (own := listed.find(state.group)) is None:
+        if (own := listed.find(state.group)) is None:
             return None
         if own.shards < 2:
             self.may_be_due = False

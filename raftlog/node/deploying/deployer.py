@@ -24,7 +24,7 @@ from raftlog.core.deployment import (
 from raftlog.core.entry import Entry, EntryKind
 from raftlog.core.ids import META_GROUP, Index, Micros, NodeId, Term
 from raftlog.core.persistent_state import Recovered
-from raftlog.core.versions import LOGS_CODE, NAMES_ENVIRONMENT
+from raftlog.core.versions import LOGS_CODE
 from raftlog.machine.applying.faults import OtherCode
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.call_history import call_history
@@ -487,6 +487,7 @@ class Deployer:
             campaigns_undeferred=self.standby is not None and not self._has_known_leader,
             holds_version=awaits_others
             or self._is_unchecked
+            or self._replica.level_gate.is_closed
             or self.standby is not None
             or self._is_taking_over,
         )
@@ -531,6 +532,7 @@ class Deployer:
 
     @property
     def _logs_code(self) -> bool:
+        """Whether the log may name code. Behind the level gate, only a switch can give a standby its state."""
         return self._applier.gate.checks_code and self._state.membership.versions.level >= LOGS_CODE
 
     @property
@@ -614,10 +616,9 @@ class Deployer:
 
     @property
     def _lacks_environment(self) -> bool:
-        """Whether the log could name the environment of a user's code, and has yet to do so."""
+        """Whether the log has yet to name the environment of a user's code."""
         code = None if self.deployment is None else self.deployment.code
-        is_due = self._state.membership.versions.level >= NAMES_ENVIRONMENT
-        return is_due and code is not None and bool(code.id) and code.environment is None
+        return code is not None and bool(code.id) and code.environment is None
 
     @property
     def _is_new(self) -> bool:
@@ -704,8 +705,9 @@ class Deployer:
                 standby.drop_helper()
             if switching.crossing is None and standby is None and applied >= switching.switch_index:
                 self._log_acceptance(switching, now)
-                self.marks.lead(reports, now)
-                self.table_space.lead(reports, now)
+                if not state.is_behind_gate:
+                    self.marks.lead(reports, now)
+                    self.table_space.lead(reports, now)
         elif standby is not None and (
             runners := [node for node, each in reports.items() if each.stage is Stage.RUNS and each.has_state]
         ):

@@ -19,7 +19,6 @@ from raftlog.core.deployment import (
 )
 from raftlog.core.ids import Index, Micros, NodeId
 from raftlog.core.ready import Proposed, TransferBegun
-from raftlog.core.versions import NAMES_ENVIRONMENT
 from raftlog.node.deploying.candidates import (
     Candidate,
     candidate_of,
@@ -158,7 +157,7 @@ class Switching:
         standbys = {node: report for node, report in reports.items() if not _runs(report)}
         if (admitting := with_admitted_hosts(in_force, standbys)).per_host != in_force.per_host:
             self.append_switch(admitting, now)
-        elif in_force.id and self._state.membership.versions.level >= NAMES_ENVIRONMENT:
+        elif in_force.id:
             codes = {node: code for node, code in introduced.items() if code.environment is not None}
             return self._name_code(in_force, codes, standbys, now)
         return ""
@@ -171,7 +170,7 @@ class Switching:
         The log of an earlier release names no code, or no environment. Any log may excuse a library that is now equal.
         """
         state = self._state
-        if (own := codes.get(state.node)) is None:
+        if (own := codes.get(state.node)) is None or state.is_behind_gate:
             return ""
         if others := {node: code for node, code in codes.items() if not is_same_release(code, own)}:
             return f"all nodes to run the same code: {self._describe_differences(own, others)}"

@@ -493,8 +493,6 @@ class Placer:
         `replicas` defaults to that of the existing attached groups, or 3. Idempotent; raises like `add`.
         """
         cluster, template = await self._prepare_addition(NewMachine(name, spec, machine))
-        if problem := self._raft.state.membership.versions.why_no_attached_groups():
-            raise MachineNotChanged(problem)
         first, own = self._machines.first_machine, self._node.cluster_id
         existing = check_attachable(cluster.listed, first, name, machine.name, count, replicas)
         if len(existing) == count:
@@ -587,8 +585,6 @@ class Placer:
         group = next((each.id for each in listed.groups_of(change.machine) if each.placement is None), None)
         if group is None:
             return {}
-        if problem := self._raft.state.membership.versions.why_no_splits():
-            raise MachineNotChanged(problem)
         if (replica := self._replicas.get(group)) is None:
             raise CallFailed(
                 "place", Refusal(f"this node does not run {change.machine}: see `raftlog status`")
@@ -612,8 +608,6 @@ class Placer:
 
     async def _prepare_change(self, change: PlacementChange) -> GroupList:
         await self._machines.changeable_list()
-        if problem := change.why_unsupported(self._raft.state.membership.versions):
-            raise MachineNotChanged(problem)
         await self._collect_reports()
         return self._machines.listed
 

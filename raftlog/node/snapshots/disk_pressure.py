@@ -31,11 +31,11 @@ class DiskPressure:
         self._interval_bytes = interval_bytes
         self._free = self._needed = self._copied_bytes = 0
 
-    def update(self, free: int | None, table_bytes: int, copied_bytes: int) -> None:
-        """Note the free space, if it is known, the size of the tables, and how much of them a snapshot must copy."""
+    def update(self, free: int | None, table_bytes: int) -> None:
+        """Note the free space, if it is known, and the size of the tables."""
         self._free = free or 0
         self._needed = 0 if free is None else min(3 * self._interval_bytes, 8 * table_bytes)
-        self._copied_bytes = 0 if free is None else copied_bytes
+        self._copied_bytes = 0
 
     def follow(self, budget: LogBudget) -> None:
         """Like `update`, for a group without tables."""

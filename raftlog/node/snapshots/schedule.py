@@ -17,7 +17,7 @@ import msgspec
 from raftlog.core.ids import EntryId, GroupId, Index, Micros
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.core.raft import Raft
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC, SHARES_TABLES
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import MAX_COMPARED_BYTES, has_extended_state, live_difference
 from raftlog.machine.code.dependencies import libraries
@@ -442,11 +442,7 @@ class SnapshotSchedule:
         """Return whether tables whose snapshots share files have done so much work after the `replay_cost` `since`."""
         # A short entry may change many rows, and each change of a row writes a whole record.
         cost = access_to(self._applier.machine).replay_cost - since
-        return cost >= intervals * self.pressure.interval_bytes and self._may_share_tables
-
-    @property
-    def _may_share_tables(self) -> bool:
-        return self._applier.versions.level >= SHARES_TABLES  # the membership's level is ahead of the state's
+        return cost >= intervals * self.pressure.interval_bytes
 
     def _is_due_by_log(self, now: Micros) -> bool:
         if self._busy and self._since.overdue(self._retention, _OVERTAKEN_FACTOR):
@@ -709,7 +705,7 @@ class SnapshotSchedule:
     async def _use_reserve_if_needed(self) -> None:
         size, folder = self._size_of_tables, self._context.scratch
         if folder is not None and size >= scratch_space.MIN_RESERVE_BYTES:
-            needed = size // _ROWS_PER_INDEX_BYTE if self._may_share_tables else size
+            needed = size // _ROWS_PER_INDEX_BYTE
             await self._context.offload.run(partial(scratch_space.release_reserve, folder, needed))
 
     def _handle_failure(self, reason: SnapshotNotTaken) -> None:
@@ -783,7 +779,7 @@ class SnapshotSchedule:
         self._table_bytes = max(size, self._table_bytes) if is_rebuilt else size
         size = self._size_of_tables
         free = self._context.free_bytes() if size else None
-        self.pressure.update(free, size, 0 if self._may_share_tables else size)
+        self.pressure.update(free, size)
 
     async def follow_free_space(self) -> None:
         """Drop what is dispensable if the disk is short of space for tables. Call this every second."""

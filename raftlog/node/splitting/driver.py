@@ -116,8 +116,6 @@ class SplitDriver:
             CallFailed, CallUnknown: the command failed, or its outcome is unknown. Retrying is safe.
         """
         listed = await self._machines.changeable_list()
-        if problem := self._raft.state.membership.versions.why_no_splits():
-            raise MachineNotChanged(problem)
         first = self._find(name)
         name = first.machine_name
         if listed.attached_to(name):

@@ -136,7 +136,7 @@ class SplitFollower:
         for handler in replica.handler_statuses():
             if handler.is_missing or handler.is_held or handler.lag_seconds > _MAX_HANDLER_LAG:
                 return f"the handler {handler.name} is missing or behind: see `raftlog handlers list`"
-        return replica.membership.versions.why_no_splits()
+        return replica.state.level_gate.why_closed
 
     async def _run(self) -> None:
         try:
@@ -186,7 +186,7 @@ class SplitFollower:
     def _propose(self, replica: Replica, change: SealChange) -> None:
         group = replica.group
         is_early = change.action is SealAction.SEAL and replica.applier.tables.why_not_sealable()
-        if group not in self._proposing and not is_early and not replica.membership.versions.why_no_splits():
+        if group not in self._proposing and not is_early:
             self._proposing.add(group)
             replica.proposals.submit([change.command], lambda results: self._proposing.discard(group))
             replica.context.schedule_run()

@@ -8,7 +8,6 @@ from typing import Final
 
 from raftlog.core.ids import Micros
 from raftlog.core.split import Split
-from raftlog.core.versions import SHARES_TABLES
 from raftlog.machine.dividing.children import Division
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.serialization import USER_ERRORS
@@ -36,8 +35,7 @@ class SplitPreparer:
 
     @staticmethod
     def is_needed(parent: Replica) -> bool:
-        size = parent.apply_queue.table_watch.size
-        return size >= MIN_PREPARED_BYTES and parent.membership.versions.level >= SHARES_TABLES
+        return parent.apply_queue.table_watch.size >= MIN_PREPARED_BYTES
 
     def stop(self) -> None:
         """End the running round, and free the divided tables."""

@@ -7,4 +7,5 @@
 - `quarantine`: withholds results that may differ from those of other replicas.
 - `replay_check`, `state_recorder`: record results and digests, and halt a replay that differs.
 - `marks`: puts digests into the log, and verifies a replay against them.
+- `level_gate`: keeps the data of an old release from being served until its feature level has risen.
 """

@@ -49,8 +49,8 @@ class ReplayCheck:
     difference. It still votes and stores entries.
 
     An earlier release has left no records. A fault in the replay of its entries may be original or new, so the
-    replica serves, but takes no snapshot until an operator accepts the fault: the earlier release would start from
-    that snapshot after a rollback. Backups and archives get exports meanwhile.
+    replica stays behind its `LevelGate`, and takes no snapshot until an operator accepts the fault: the earlier release
+    would start from that snapshot after a rollback. Backups and archives get exports meanwhile.
 
     Invariants: the records of an epoch describe one line of states; a state that a quorum has yet to confirm is not
     recorded; nothing is served until the replay has reached the last record in the log.
@@ -148,6 +148,11 @@ class ReplayCheck:
         return is_replaying or self.mismatch is not None or self.has_fault
 
     @property
+    def holds_gate(self) -> bool:
+        """Whether a majority must respect `holds_level` too. A standby's replay ends only with a deployment."""
+        return self.holds_level and not self._queue.is_standby
+
+    @property
     def has_fault(self) -> bool:
         """Whether a fault in an earlier release's entries waits to be accepted. Only exports are taken meanwhile."""
         return self.is_enabled and bool(self._header.fault)
@@ -157,8 +162,8 @@ class ReplayCheck:
         """The warning for operators while `has_fault`."""
         return (
             f"{self._header.fault}, and {OLD_FAULT_TEXT}. The node keeps "
-            "its log and the feature level. If the command used to work, go back to that release; if not, run "
-            f"`raftlog accept` ({_MANUAL})"
+            "its log and the feature level, and does not serve. If the command used to work, go back to that "
+            f"release; if not, run `raftlog accept` ({_MANUAL})"
         )
 
     def conditions(self) -> Iterator[Condition]:

@@ -27,6 +27,7 @@ from raftlog.node.snapshots.retention import Retention
 from raftlog.node.snapshots.schedule import SnapshotSchedule
 from raftlog.node.snapshots.transfer import SnapshotFetcher
 from raftlog.node.state.apply_queue import APPLY_SLICE, Applied, ApplyQueue
+from raftlog.node.state.level_gate import LevelGate
 from raftlog.node.state.log_feeder import LogFeeder
 from raftlog.node.state.marks import Marks
 from raftlog.node.state.quarantine import Quarantine
@@ -119,6 +120,7 @@ class ReplicaState:
             confirmed=self._quarantine.wait_for_quorum,
             is_wrong=lambda: self._fence.active,
         )
+        self.level_gate = LevelGate(raft, queue, schedule, on_event)
         self.marks = Marks(context, raft, queue, self.replay, schedule, recovered)
         self._restorer = StateRestorer(context, group, raft, queue, schedule, self.marks, on_event, retention)
         self._feeder = LogFeeder(context, group, raft, queue, self._restorer, limits.apply, on_event)
@@ -159,6 +161,7 @@ class ReplicaState:
             bool(self._quarantine),  # QUARANTINED
             self.replay.has_fault,  # OLD_FAULT
             queue.lacks_hash_seed,  # OTHER_HASH_SEED
+            self.level_gate.is_closed,  # OLD_LEVEL
         )
 
     @property
@@ -232,7 +235,13 @@ class ReplicaState:
         return first is not None and first <= self._fence.agreed
 
     def conditions(self) -> Iterator[Condition]:
-        for reporter in (self.apply_queue, self.replay, self._recorder, self.snapshot_schedule):
+        for reporter in (
+            self.apply_queue,
+            self.replay,
+            self._recorder,
+            self.snapshot_schedule,
+            self.level_gate,
+        ):
             yield from reporter.conditions()
 
     # -- the replica's life and runs
@@ -277,7 +286,10 @@ class ReplicaState:
             self._quarantine.release_confirmed(now)
             if self.apply_queue.events is not None:
                 self.apply_queue.events.wake_readers()
+        if self.level_gate.is_closed and self.level_gate.advance():
+            self.context.schedule_full_run()
         if full:
+            self.level_gate.log_rejections()
             if self.raft.state.fetching is None:
                 self.replay.after_fetch()
             self._take_snapshot(now)
@@ -336,6 +348,8 @@ class ReplicaState:
         This comes before any result is sent, also after a quarantine.
         """
         self.marks.note_commands(entries, now)
+        if self.level_gate.is_closed:
+            self.level_gate.note_applied(entries)
         # Nobody sees the results of an unverified follower, and a restart must not take them for acknowledged.
         is_seen = self.marks.is_verified or entries[0].entry.term <= self.apply_queue.led_term
         record = self.replay.record if is_seen else lambda entries: None

@@ -37,6 +37,8 @@ class Standing(Enum):
     """A command of an earlier release faults, and may have worked there. Ends when an operator accepts that."""
     OTHER_HASH_SEED = auto()
     """The state is right, but the next entry needs the cluster's hash seed. Ends when the node restarts by itself."""
+    OLD_LEVEL = auto()
+    """The state has the feature level of an old release, or no snapshot since. Ends when `LevelGate` opens."""
 
 
 class Permissions(NamedTuple):
@@ -87,6 +89,7 @@ _ALLOWED: Final = {
         "take_calls validate apply lead inspect end_reads query run_timers save share serve_events vouch"
     ),
     Standing.OTHER_HASH_SEED: "take_calls validate save compact share serve_events vouch",
+    Standing.OLD_LEVEL: "take_calls validate apply inspect end_reads save compact share vouch",
 }
 
 

@@ -17,7 +17,6 @@ from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.membership import Member
 from raftlog.core.split import replacing_split
-from raftlog.core.versions import REPORTS_SERVING
 from raftlog.machine.call_errors import CallFailed, CallForbidden
 from raftlog.machine.calls import decode_result, encode_call, is_query, version_of
 from raftlog.machine.event import Emitted, Position
@@ -333,15 +332,6 @@ class OwnNode:
             async with asyncio.timeout(_RECHECK_SECONDS):
                 await node.any_leader_changed.wait()
 
-    def feature_level(self, group: int) -> int:
-        """Return the feature level that all members of the group support; 0 if the group does not run here."""
-        if group and (attached := self._attached().get(group)):
-            return attached.feature_level(0)
-        node = self._running(group)
-        return (
-            self._view(group).level if node is None else node.replica(self._group).membership.versions.level
-        )
-
     def restored_at(self, group: int) -> Index:
         """Return the last index of the backup from which the cluster was restored, or 0 if it never was."""
         if group and (attached := self._attached().get(group)):
@@ -394,7 +384,7 @@ class OwnNode:
         """Report whether this front end could serve a group as its leader, if clients must connect to the leader.
 
         A leader that cannot serve, or has no front end, hands over to a voter that can, whatever the priorities are.
-        Repeat the report periodically: it has no effect without a local replica, or below feature level 10.
+        Repeat the report periodically: it has no effect without a local replica.
 
         Example:
             self.node.report_serving(0, can_serve=True)
@@ -402,9 +392,7 @@ class OwnNode:
         if group and (attached := self._attached().get(group)):
             attached.report_serving(0, can_serve=can_serve)
         elif group == 0 and (node := self._node()) is not None and node.serves(self._group):
-            replica = node.replica(self._group)
-            # Nodes of earlier releases serve without reporting it.
-            replica.raft.set_serving(can_serve and replica.membership.versions.level >= REPORTS_SERVING)
+            node.replica(self._group).raft.set_serving(can_serve)
 
     def report_record_groups(self, statuses: Sequence[RecordGroupStatus]) -> None:
         """Replace what `raftlog status`, the metrics and the console show about this state machine's record groups."""

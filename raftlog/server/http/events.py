@@ -1,7 +1,7 @@
 """The route `GET /v1/events`, which streams a state machine's events as server-sent events."""
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 
@@ -13,7 +13,6 @@ from raftlog.client.dial_queue import no_dial, wait_to_dial
 from raftlog.client.merged_shards import UNAVAILABLE_SECONDS
 from raftlog.client.subscription import Batch
 from raftlog.core.topology import machine_name_in
-from raftlog.core.versions import BEGINS_HISTORY
 from raftlog.machine.call_errors import CallFailed
 from raftlog.machine.event import BEGINNING, NOW, AnyEvent, Now, Position, parse_start
 from raftlog.machine.json_form import class_form
@@ -65,8 +64,6 @@ def event_routes(machines: HttpMachines) -> Sequence[Route]:
 
     async def chunks(request: web.Request, machine: TargetMachine, prefix: str) -> AsyncGenerator[bytes]:
         event_classes = _kinds(request, {kind.__name__: kind for kind in machine.kind.emits})
-        # A browser that reconnects may reach a node of an earlier release, which rejects an id with a history.
-        format_position = str if machines.level >= BEGINS_HISTORY else _without_history
         start = event_start(request) or BEGINNING
         if await is_beyond_log(machine, start):
             reason = f"the log of {machine.name} ends before {start}: give an event's id, or now"
@@ -78,14 +75,12 @@ def event_routes(machines: HttpMachines) -> Sequence[Route]:
                         FailureKind.FAULT, "an event does not match its class", passes=_STREAM_ENDS
                     ):
                         batch = await events.batch()
-                        chunk = await thread_if_large(
-                            approximate_size(batch.events), partial(_format, batch, format_position)
-                        )
+                        chunk = await thread_if_large(approximate_size(batch.events), partial(_format, batch))
                     yield chunk
             except StopAsyncIteration:
                 return
             except Compacted as gone:
-                first = {"first": format_position(gone.first)}
+                first = {"first": str(gone.first)}
                 data = HttpRefused(410, str(gone), type="events_gone", fields=first).body
                 yield b"event: gone\ndata: %b\n\n" % msgspec.json.encode(data)
 
@@ -185,17 +180,17 @@ def _no_room(full: TooManySubscribers) -> HttpRefused:
     return HttpRefused(503, str(full), type="too_many_subscribers")
 
 
-def _format(batch: Batch[AnyEvent], format_position: Callable[[Position], str]) -> bytes:
+def _format(batch: Batch[AnyEvent]) -> bytes:
     rows = [
         b"event: %b\nid: %b\ndata: %b\n\n"
         % (
             type(event).__name__.encode(),
-            format_position(_after(position, batch.position)).encode(),
+            str(_after(position, batch.position)).encode(),
             msgspec.json.encode(class_form(type(event)).write(event)),
         )
         for event, position in zip(batch.events, batch.places, strict=True)
     ]
-    return b"".join((*rows, b"id: %b\n\n" % format_position(batch.position).encode()))
+    return b"".join((*rows, b"id: %b\n\n" % str(batch.position).encode()))
 
 
 def _after(position: Position, batch_end: Position) -> Position:
@@ -203,10 +198,6 @@ def _after(position: Position, batch_end: Position) -> Position:
     after = Position(position.index, position.ordinal, position.n + 1).in_history(position.history)
     shards = [after if shard.history == after.history else shard for shard in batch_end.shards]
     return Position.of_shards(shards) if shards else after
-
-
-def _without_history(position: Position) -> str:
-    return str(position.in_history(""))
 
 
 def _kinds(request: web.Request, kinds: dict[str, type[AnyEvent]]) -> Sequence[type[AnyEvent]]:

@@ -223,12 +223,6 @@ class HttpMachines:
         node = self._node()
         return [] if node is None else running_machines(node)
 
-    @property
-    def level(self) -> int:
-        """The cluster's feature level; 0 while the node belongs to no cluster."""
-        node = self._node()
-        return 0 if node is None else node.status().membership.versions.level
-
     def replica(self, name: str) -> StateMachine | None:
         """Return this node's instance of the state machine `name`, or None if it does not run here."""
         if (node := self._node()) is None:

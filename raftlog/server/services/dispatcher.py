@@ -20,7 +20,7 @@ import msgspec
 from raftlog.core.entry import AuthenticatedCommand, Command
 from raftlog.core.ids import GroupId, Index
 from raftlog.core.versions import KEEPS_VALUES
-from raftlog.machine.builtin.idempotency import NO_KEYS_YET, key_fields
+from raftlog.machine.builtin.idempotency import key_fields
 from raftlog.machine.builtin.sessions import NOT_RUN, PROBE
 from raftlog.machine.call_errors import CallFailed, CallForbidden, CallTooLarge
 from raftlog.machine.call_signatures import Adaptation, accepted_in, declare
@@ -284,10 +284,7 @@ class Dispatcher:
         elif request.caller:
             command = AuthenticatedCommand.of(command, request.caller, False)
         send = partial(gateway.run if gateway else self._submit_here, group)
-        response = await run_adapted(send, command, None if request.is_probe else request.method)
-        # A group of an earlier feature level takes a key for the id of a session.
-        is_unsupported = request.key and response.result.kind is Kind.SESSION_EXPIRED
-        return Response(NO_KEYS_YET, response.reflected) if is_unsupported else response
+        return await run_adapted(send, command, None if request.is_probe else request.method)
 
     def for_level(self, method: Call | None, body: bytes) -> bytes:
         """Return a call in UTC while the cluster's level is such that a restart would drop offsets from the state."""

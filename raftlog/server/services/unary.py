@@ -12,7 +12,7 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from raftlog.core.ids import META_GROUP, GroupId
-from raftlog.machine.builtin.idempotency import FIRST_KEY_ID, NO_KEYS_YET
+from raftlog.machine.builtin.idempotency import FIRST_KEY_ID
 from raftlog.machine.call_errors import ArgumentsRefused, call_error
 from raftlog.machine.calls import is_query, method_named
 from raftlog.machine.json_calls import error_fields, read_arguments, read_words, result_form, signature_of
@@ -297,7 +297,7 @@ def _reply(
             outcome=_OUTCOMES[classified.outcome],
             applied=classified.applied if result.kind is Kind.FAULT else "",
             reason=f"{error.refusal.reason if method is None else error}{leader}",
-            may_retry=result.kind is Kind.FAILED and result != NO_KEYS_YET,
+            may_retry=result.kind is Kind.FAILED,
         )
     if method is None:
         return pb.CallReply(

@@ -14,8 +14,6 @@ _ROUND_SECONDS = 0.5
 _STAMP_SECONDS = 1.0
 _EXPIRE_SECONDS = 30.0
 _QUERY_SECONDS, _COMMAND_SECONDS = 2.0, 20.0
-_STAMPS_LEVEL = 10
-"""The feature level from which all nodes have the command `stamp_log`."""
 
 
 class Cleaner:
@@ -79,8 +77,7 @@ class Cleaner:
         machine = class_of(log)
         async with asyncio.timeout(_COMMAND_SECONDS):
             if await self._node.call(log, machine.needs_stamp, now):
-                has_command = self._node.feature_level(log) >= _STAMPS_LEVEL
-                await self._node.call(log, machine.stamp_log if has_command else machine.expire)
+                await self._node.call(log, machine.stamp_log)
 
     async def _expire(self, log: Log) -> None:
         machine = class_of(log)

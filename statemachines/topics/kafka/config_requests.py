@@ -9,7 +9,7 @@ from statemachines.topics.kafka.schema import Message
 from statemachines.topics.kafka.topic_list import TopicList
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import TopicView
-from statemachines.topics.settings import DEFAULTS, FIXED, LISTS, SETTINGS, max_batch_bytes, split_list
+from statemachines.topics.settings import DEFAULTS, FIXED, LISTS, SETTINGS, split_list
 
 _TOPIC, _BROKER = 2, 4
 """Kafka's resource types."""
@@ -180,8 +180,6 @@ def _changed_settings(changes: Iterable[Message], present: Mapping[str, str]) ->
 
 def _describe_topic_setting(routing: Routing, name: str, overrides: Mapping[str, str]) -> Message:
     source, default = _BY_TOPIC if name in overrides else _BY_DEFAULT, DEFAULTS[name]
-    if name == "max.message.bytes":
-        default = str(max_batch_bytes(routing.node.feature_level(routing.topic_list)))
     return {
         **_config_entry(name, overrides.get(name, default), source, _type(name, default)),
         "fixed": name in FIXED,

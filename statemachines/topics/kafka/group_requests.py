@@ -23,7 +23,6 @@ from statemachines.topics.kafka.schema import Message
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Commit
 from statemachines.topics.roles import GROUP
-from statemachines.topics.settings import KAFKA_DEFAULTS_LEVEL
 
 _POLL_SECONDS = 0.5
 """How often a blocked JoinGroup or SyncGroup rechecks its group without a notification."""
@@ -384,8 +383,7 @@ class GroupRequests:
                             await self._end_joining(log, *generation)
 
     async def _end_joining(self, log: Log, group: str, generation: int) -> None:
-        is_upgraded = self._node.feature_level(log) >= KAFKA_DEFAULTS_LEVEL
-        await self._node.call(log, Topics.end_joining if is_upgraded else Topics.go_on, group, generation)
+        await self._node.call(log, Topics.end_joining, group, generation)
         await self._wake_waiters(log, group)
 
     async def _remove(self, log: Log, group: str, member: str) -> None:

@@ -22,7 +22,7 @@ from statemachines.topics.kafka.schema import Message
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Part, Read
 from statemachines.topics.records import all_have_keys, prepare_batch
-from statemachines.topics.settings import MAX_BATCH_BYTES, OLD_MAX_BATCH_BYTES, max_batch_bytes
+from statemachines.topics.settings import MAX_BATCH_BYTES
 from statemachines.topics.spread.admission import Admission
 from statemachines.topics.spread.locator import class_of
 from statemachines.topics.transactions import Claim, TopicPartition
@@ -145,10 +145,8 @@ class RecordRequests:
             return _reject(Code.NOT_LEADER_OR_FOLLOWER, "another node leads this partition")
         if isinstance(batch, TopicsError):
             return _reject(Code(batch.code), batch.reason)
-        if len(batch) > OLD_MAX_BATCH_BYTES and len(batch) > (
-            limit := max_batch_bytes(self._node.feature_level(log))
-        ):
-            reason = f"the batch has {len(batch):,} bytes, and {limit:,} is the limit for any topic"
+        if len(batch) > MAX_BATCH_BYTES:
+            reason = f"the batch has {len(batch):,} bytes, and {MAX_BATCH_BYTES:,} is the limit for any topic"
             return _reject(Code.MESSAGE_TOO_LARGE, reason)
         if self._keys.has_keyless_record(topic, batch):
             return _reject(Code.INVALID_RECORD, f"{topic!r} is compacted, so each record needs a key")

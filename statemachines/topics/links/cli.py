@@ -199,12 +199,6 @@ def _add(raftlog: Invocation, links: Sequence[Link], partitions: int) -> None:
             state = _wait_for_start(client, link, raftlog.timeout)
             if state is None:
                 raise raftlog.refuse(f"the connector {link.name} was removed just now{_added(states)}")
-            if state.link != link:
-                if is_new:
-                    _roll_back(client, link, had_topic=had_topic)
-                raise raftlog.refuse(
-                    f"--schemas needs feature level 7: upgrade all nodes first{_added(states)}"
-                )
             if is_new and state.status.state == "failed" and not state.step:
                 _roll_back(client, link, had_topic=had_topic)
                 raise raftlog.refuse(f"{state.status.error}{_added(states)}")

@@ -17,8 +17,7 @@ from typing import Any, NoReturn, TypeAlias
 import msgspec
 
 from statemachines.sql import Sql, SqlError, Statement, quoted
-from statemachines.sql.links.replaced_tables import REPLACED_TABLES_LEVEL
-from statemachines.sql.links.sinks import EXACT_COPIES_LEVEL, MAX_WRITES, Delivery, Refusal, Rule
+from statemachines.sql.links.sinks import MAX_WRITES, Delivery, Refusal, Rule
 from statemachines.sql.links.tables import LinkMoved
 from statemachines.topics.link_state import FillLink, LinkStatus
 from statemachines.topics.links.changes import Change, RecordRejected, parse_record
@@ -220,8 +219,6 @@ class TableSink(Worker[FillLink, Cursor]):
         await self._send(msgspec.structs.replace(self._offsets, warning=warning), accepts_loss=True)
 
     async def _lost_rows(self) -> int:
-        if self.other_end.node.feature_level(0) < REPLACED_TABLES_LEVEL:
-            return 0
         return await self.other_end.call(Sql.sink_lost_rows, self.state.id, self.link.table)
 
     async def _refill(self, cause: str) -> NoReturn:
@@ -342,10 +339,6 @@ class TableSink(Worker[FillLink, Cursor]):
                 await self._check_truncation()
             if (statement := self._row_statement(change)) is None:
                 return None
-            if statement.rule.if_missing and change.row is not None and not self._has_exact_copies:
-                raise RecordRejected(
-                    "it leaves out an unchanged value, which works once all nodes are upgraded"
-                )
             size = len(msgspec.msgpack.encode(statement.values)) + 24
             if size + len(statement.sql) + len(statement.rule.eviction) > COMMAND_BYTES:
                 raise RecordRejected(f"its row has {size:,} bytes, and a command {COMMAND_BYTES:,} at most")
@@ -424,10 +417,6 @@ class TableSink(Worker[FillLink, Cursor]):
                     f"({', '.join(newest)}): recreate {table} empty with the new key, and the connector "
                     "fills it again"
                 )
-        elif is_outdated and writer.owns_table and not self._has_exact_copies:
-            raise LinkBlocked(
-                f"the primary key of the source changed to ({', '.join(new)}): upgrade all nodes, or drop {table}"
-            )
         # Store the new key. A table that the link owns is recreated at the first row of the new snapshot.
         offsets = msgspec.structs.replace(self._offsets, key=new)
         if announced:
@@ -438,10 +427,6 @@ class TableSink(Worker[FillLink, Cursor]):
             await self._send(offsets, alteration=writer.definition(change), replaces=True)
         else:
             await self._send(offsets)
-
-    @property
-    def _has_exact_copies(self) -> bool:
-        return self.other_end.node.feature_level(0) >= EXACT_COPIES_LEVEL
 
     async def _is_empty(self) -> bool:
         select = Statement(f"select 1 from {quoted(self.link.table)} limit 1")

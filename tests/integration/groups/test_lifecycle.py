@@ -25,7 +25,6 @@ from tests.support.cluster import (
     client_of,
     cluster_test,
     follower_of,
-    leader_of,
     node_of,
     submit,
 )
@@ -183,13 +182,6 @@ async def test_what_cannot_be_added_or_removed(world: SimulatedCluster) -> None:
     for name, why in [("tally", "first state machine"), ("purse", "no state machine 'purse'")]:
         with pytest.raises(MachineNotChanged, match=why):
             await machines.remove(name)
-
-
-@cluster_test(level=5)
-async def test_cluster_of_the_last_release_gets_no_machine(world: SimulatedCluster) -> None:
-    await asyncio.sleep(1)
-    with pytest.raises(MachineNotChanged, match="upgrade every node"):
-        await node_of(leader_of(world)).machines.add("notes", "m:Notes", Notes)
 
 
 @pytest.mark.medium

@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from raftlog.admin import Refused
 from raftlog.admin.members import CannotJoin, ChangeUnknown, Members, commands
 from raftlog.admin.members import join as ask_to_join
 from raftlog.admin.state_comparison import ComparisonResult, compare
@@ -178,13 +177,6 @@ async def test_node_that_stops_hands_over_all_its_groups_without_an_election_tim
         assert old.name not in leaders(world)
         await old.stop()
     assert longest < election_timeout / 2
-
-
-@cluster_test(level=3)
-async def test_compare_names_the_nodes_that_are_too_old(world: SimulatedCluster) -> None:
-    await asyncio.sleep(1)
-    with pytest.raises(Refused, match=r"too old to compare states: h1 \(raftlog .*, h2 .*, h3 "):
-        await compare(members_of(world), timeout=30)
 
 
 def test_a_missing_digest_is_explained_by_the_release() -> None:

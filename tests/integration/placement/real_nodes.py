@@ -7,7 +7,7 @@ from raftlog.admin.certificates import Authority
 from raftlog.core.membership import Member, Membership
 from raftlog.core.placement import PlacementChange
 from raftlog.core.split import running_split
-from raftlog.core.versions import PLACES_GROUPS
+from raftlog.core.versions import LEVEL
 from raftlog.machine.naming import spec_of_class
 from raftlog.server import Server
 from raftlog.transport.tls import TlsFiles
@@ -35,7 +35,7 @@ async def two_nodes(directory, machines):
             await server.initialise(
                 CLUSTER, Membership.of_voters(sorted(members, key=lambda member: member.id))
             )
-        await until(lambda: all(s.node.status().membership.versions.level >= PLACES_GROUPS for s in servers))
+        await until(lambda: all(s.node.status().membership.versions.level >= LEVEL for s in servers))
         await move_all(entry, holder)
         for name, (kind, shards) in machines.items():
             await at_leader(servers, "add", name, spec_of_class(kind), kind, shards=shards, replicas=1)

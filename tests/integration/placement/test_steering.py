@@ -8,7 +8,6 @@ import pytest
 from raftlog.admin.members import ChangeNotDone
 from raftlog.admin.members.placement import change_placement as request_change
 from raftlog.core.placement import PlacementChange
-from raftlog.core.versions import STEERS_MOVES
 from tests.support.cluster import cluster_test, leader_of
 from tests.support.placement import (
     SECOND,
@@ -116,13 +115,6 @@ async def test_impossible_requests_say_why(world):
         with pytest.raises(ChangeNotDone, match=message):
             await request(world, **fields)
     assert group_list(world) == before
-
-
-@cluster_test(level=STEERS_MOVES - 1)
-async def test_steering_waits_for_the_upgrade_of_all_nodes(world):
-    await add_placed(world, "t", Tally)
-    with pytest.raises(ChangeNotDone, match="upgrade every node first"):
-        await request(world, moves_per_minute=1)
 
 
 @pytest.mark.medium

@@ -5,7 +5,6 @@ import asyncio
 import pytest
 
 from raftlog import Level
-from raftlog.core.versions import FAILS_OVER_FAST
 from tests.integration.groups.machines import leader_in, with_idle_groups
 from tests.support.cluster import client_of, cluster_test, follower_of, leader_of, node_of, read, run_cluster
 from tests.support.polling import until
@@ -42,10 +41,6 @@ async def pause_after_a_crash(world):
 @pytest.mark.parametrize("seed", range(10))
 def test_writes_resume_long_before_an_election_timeout(seed, nodes):
     assert run_cluster(pause_after_a_crash, seed=seed, nodes=nodes) < 0.2
-
-
-def test_mixed_releases_wait_for_the_timeout():
-    assert run_cluster(pause_after_a_crash, level=FAILS_OVER_FAST - 1) > 0.8
 
 
 @pytest.mark.medium

@@ -195,7 +195,7 @@ def delayed_forwards(world):
 @cluster_test(machine=Scores)
 async def test_commands_that_a_follower_forwards_before_it_knows_of_a_split_run_in_order(world, is_sealed):
     leader, follower = leader_of(world).node, follower_of(world)
-    await until(lambda: not leader.status().membership.versions.why_no_splits())
+    await until(lambda: leader.status().membership.versions.level == world.level)
     own_node = own_node_at(world, follower, 0)
     with delayed_forwards(world):
         calls = [own_node.call(0, Scores.add, "ada") for _ in range(2)]
@@ -209,7 +209,7 @@ async def test_commands_that_a_follower_forwards_before_it_knows_of_a_split_run_
 @cluster_test(machine=Scores)
 async def test_a_command_that_is_forwarded_before_another_state_machine_is_known_is_rejected(world):
     leader = leader_of(world).node
-    await until(lambda: not leader.status().membership.versions.why_no_splits())
+    await until(lambda: leader.status().membership.versions.level == world.level)
     await until(lambda: leader.applied(0) >= 2)  # the entry that raises the feature level
     with delayed_forwards(world):
         call = own_node_at(world, follower_of(world), 0).call(0, Scores.add, "ada")

@@ -13,6 +13,7 @@ from raftlog import BlockingClient, CallError, Client
 from raftlog.core.membership import Member, Membership
 from raftlog.core.placement import PlacementChange
 from raftlog.core.settings import Settings
+from raftlog.core.versions import LEVEL
 from raftlog.pb import client_pb2 as pb
 from raftlog.server import Server
 from raftlog.server.front_end.own_node import OwnNode
@@ -43,7 +44,7 @@ async def two_nodes(directory, **shared):
         members = [Member(s.node_id, s.options.name, s.advertised, s.advertised) for s in servers]
         for server in servers:
             await server.initialise(CLUSTER, Membership.of_voters(members))
-        await until(lambda: not any(s.node.status().membership.versions.why_no_splits() for s in servers))
+        await until(lambda: all(s.node.status().membership.versions.level == LEVEL for s in servers))
         yield entry, holder, http
 
 

@@ -217,7 +217,7 @@ async def test_scans_watches_and_copies_continue_while_the_layout_changes(world)
 async def test_a_parent_withholds_erased_values(world):
     await write(world, 0, KEYS[:3])
     await write(world, 1, KEYS[:3])
-    await until(lambda: not leader_of(world).node.status().membership.versions.why_no_splits())
+    await until(lambda: leader_of(world).node.status().membership.versions.level == world.level)
     async with client_of(world, "c") as client:
         await client.call(KeyValue.erase_history, KEYS[0])
         await split_machine(world, "kv", 2)
@@ -230,7 +230,7 @@ async def test_a_parent_withholds_erased_values(world):
 
 @cluster_test(machine=KeyValue)
 async def test_a_watch_of_versions_continues_only_for_a_tag(world):
-    await until(lambda: not leader_of(world).node.status().membership.versions.why_no_splits())
+    await until(lambda: leader_of(world).node.status().membership.versions.level == world.level)
     async with client_of(world, "c") as client, asyncio.timeout(60):
         await client.call(KeyValue.keep_history, HistoryLimits(versions=100))
         tagged, whole = watch_since(client, KEYS[0], 0), watch_since(client, "", 0)
@@ -246,7 +246,7 @@ async def test_a_watch_of_versions_continues_only_for_a_tag(world):
 
 @cluster_test()
 async def test_subscriptions_survive_a_first_placement(world):
-    await until(lambda: not leader_of(world).node.status().membership.versions.why_no_splits())
+    await until(lambda: leader_of(world).node.status().membership.versions.level == world.level)
     await asyncio.sleep(1)
     await leader_of(world).node.machines.add("kv", spec_of_class(KeyValue), KeyValue)
     async with client_of(world, "c") as client:

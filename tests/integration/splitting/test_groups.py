@@ -124,7 +124,7 @@ async def test_impossible_splits_are_rejected_with_the_remedy(world):
 
 @cluster_test(nodes=5)
 async def test_a_state_machine_on_all_nodes_is_placed_while_it_serves(world):
-    await until(lambda: not leader_of(world).node.status().membership.versions.why_no_splits())
+    await until(lambda: leader_of(world).node.status().membership.versions.level == world.level)
     group = await leader_of(world).node.machines.add("visits", spec_of_class(Visits), Visits)
     async with client_of(world, "c") as client:
         for count in range(1, 11):

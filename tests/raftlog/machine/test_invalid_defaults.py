@@ -117,13 +117,12 @@ def test_logs_of_earlier_releases_replay_unchanged() -> None:
         encode_timer_call(Notes.note, ["a"], LEVEL)
 
 
-def test_the_leader_marks_such_a_call_as_unfit_only_below_the_feature_level() -> None:
+def test_the_leader_does_not_mark_such_a_call_as_unfit() -> None:
     commands = [
         Command(0, 0, 0, MACHINE, 1, encode_call(Notes.note, text, label="x")) for text in ("a", "a" * 999)
     ]
     checks = Applier(Notes).checks
-    assert checks.find_malformed(commands, FILLS_DEFAULTS) == []
-    assert checks.find_malformed(commands, FILLS_DEFAULTS - 1) == [0, 1]
+    assert checks.find_malformed(commands) == []
 
 
 def test_omitted_last_arguments_need_no_feature_level() -> None:

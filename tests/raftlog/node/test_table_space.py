@@ -179,17 +179,6 @@ def test_a_failed_first_snapshot_keeps_no_file_on_a_disk_that_is_short_of_space(
         gc.enable()
 
 
-@cluster_test(machine=Pages, nodes=1, level=SHARES_TABLES - 1)
-async def test_snapshots_that_copy_the_rows_make_space_for_the_next(world):
-    host = await fill(world)
-    for edition in (1, 2):
-        await call(world, Pages.edit, ROWS, edition)
-        await snapshot(host)
-    assert len(node_of(host).wal.snapshots.all(0)) == 2
-    host.free_bytes = 1000
-    await until(lambda: len(node_of(host).wal.snapshots.all(0)) == 1)
-
-
 def test_the_reserve_goes_only_for_a_snapshot_that_would_not_fit_and_returns(disk, monkeypatch):
     monkeypatch.setattr(scratch_space, "MIN_RESERVE_BYTES", 1000)
 

@@ -28,7 +28,7 @@ from raftlog.core.ids import META_GROUP
 from raftlog.core.membership import Membership
 from raftlog.core.placement import Placement
 from raftlog.core.settings import Settings
-from raftlog.core.versions import LOGS_CODE, MANY_GROUPS
+from raftlog.core.versions import LOGS_CODE
 from raftlog.machine.calls import encode_call
 from raftlog.node.skipped_checks import SkippedChecks
 from raftlog.server import Address, CannotServe, Server
@@ -612,7 +612,7 @@ async def serve_two_shops(data: Path, module: ModuleType) -> None:
 async def has_level(server: Server) -> bool:
     status = server.node.status()
     is_settled = status.committed_membership_index == status.membership_index
-    return is_settled and status.membership.versions.level >= MANY_GROUPS
+    return is_settled and status.membership.versions.level >= server.options.level
 
 
 @pytest.mark.slow

@@ -21,7 +21,7 @@ from raftlog.core.membership import Membership, decode_membership
 from raftlog.core.message import VoteRequest, VoteResponse
 from raftlog.core.persistent_state import HardState
 from raftlog.core.state import State
-from raftlog.core.versions import Versions
+from raftlog.core.versions import OLDEST_LEVEL, Versions
 
 
 class Leaders:
@@ -178,12 +178,14 @@ class MembershipSteps:
             return
         # Check only the version that rises. A member that already lacks the other version does not block the
         # upgrade.
-        level = after.versions.level if after.versions.level > before.level else 0
+        # The gate waits for no member, because every acceptable release supports `OLDEST_LEVEL`.
+        is_gate = before.level < after.versions.level == OLDEST_LEVEL
+        level = after.versions.level if after.versions.level > before.level and not is_gate else 0
         newer = after.versions.command_version > before.command_version
         risen = Versions(level, after.versions.command_version if newer else 0)
         for member in after.ids:
             known = self._versions.get(member)  # None if the member has never run
-            if known is None or not known.covers(risen):
+            if (level or newer) and (known is None or not known.covers(risen)):
                 raise violation(
                     "U1", node, f"requires {after.versions} in {entry.id}, but n{member} supports {known}"
                 )

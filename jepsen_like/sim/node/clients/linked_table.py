@@ -70,7 +70,6 @@ class LinkedTable:
         self._versions = itertools.count(1)
         self._changes: deque[TableChange] = deque()
         self._has_tables = self._has_links = False
-        self._followed_advice = "", 0
         self._relinked_at = 0
         """The row version counter at the time the table was last relinked."""
         self._stale_before = 0
@@ -214,7 +213,6 @@ class LinkedTable:
         if any(status.refused for status in statuses.values()):
             refused = await self._records(caller, _TO_COPY.refused, 1)
             raise Violation("link", f"the copy has refused a change of its source: {refused[:1]}")
-        await self._drop_copy_if_advised(caller, statuses[_TO_COPY.name])
         if not all(map(_has_caught_up, statuses.values())):
             return f"the links are {statuses}"
         source = await self._rows(caller, SOURCE)
@@ -224,16 +222,6 @@ class LinkedTable:
         if (copy := await self._rows(caller, COPY)) != source:
             return f"the copy has the rows {copy}, and the source has {source}"
         return ""
-
-    async def _drop_copy_if_advised(self, caller: Caller, status: LinkStatus) -> None:
-        """Drop the copied table if the link's error message advises it.
-
-        While a node runs the previous release, a new primary key stops the link until the operator drops the copy.
-        """
-        is_advised = self._world.plan.last_release and "upgrade all nodes, or drop" in status.error
-        if is_advised and (status.error, status.delivered) != self._followed_advice:
-            await self._execute(caller, COPY, "drop table if exists items")
-            self._followed_advice = status.error, status.delivered
 
     async def _rows(self, caller: Caller, name: str) -> list[Row]:
         database = self._caller_of(caller, name)

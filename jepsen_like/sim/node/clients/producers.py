@@ -105,8 +105,8 @@ class Producers:
         except TopicsError as error:
             if error.code == Code.TOPIC_ALREADY_EXISTS:
                 self._created = True
-            elif not caller.world.plan.founded_early:
-                raise  # only an earlier release refuses these settings
+            else:
+                raise
 
     # -- records
 

@@ -12,7 +12,7 @@ from jepsen_like.sim.node.hosts.hardware import Hardware
 from jepsen_like.sim.node.hosts.slow_work import ObservedBulk, SlowOffload
 from jepsen_like.sim.plan import Snapshotting
 from raftlog.admin.bootstrap import InitialCluster
-from raftlog.core.versions import LEVEL
+from raftlog.core.versions import LEVEL, OLDEST_LEVEL
 from raftlog.node import Node
 from raftlog.node.snapshots.retention import Retention
 from raftlog.server.access import Caller
@@ -89,7 +89,7 @@ def options_of(host: Hardware, failpoints: Failpoints, **more: Any) -> SimOption
         settings=context.plan.settings,
         retention=retention(context.plan.snapshot),
         failpoints=failpoints,
-        level={-1: context.plan.last_level, 0: LEVEL, 1: NEXT_RELEASE.level}[host.release],
+        level={-1: OLDEST_LEVEL, 0: LEVEL, 1: NEXT_RELEASE.level}[host.release],
         speaks=_PROTOCOLS[host.release],
         **more,
     )

@@ -11,7 +11,6 @@ from jepsen_like.sim.node.placement.decisions import wanted_layout
 from jepsen_like.sim.node.world import World
 from raftlog.core.ids import Micros, NodeId
 from raftlog.core.placement import PlacementChange
-from raftlog.core.versions import STEERS_MOVES
 from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.machine.call_errors import CallError
 
@@ -105,7 +104,7 @@ class PlacementOperator:
             differs = replicas not in (0, group.placement and group.placement.replicas)
             if differs and world.claim_replicas(group.machine_name, replicas):
                 return PlacementChange(machine=group.machine_name, replicas=replicas)
-        return self._next_steering() if world.first.membership.versions.level >= STEERS_MOVES else None
+        return self._next_steering()
 
     def _next_steering(self) -> PlacementChange | None:
         """Return the next manual change. Only unpinned groups are steered, so that a new pin marks such a change."""

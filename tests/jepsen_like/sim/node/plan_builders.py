@@ -14,7 +14,6 @@ from jepsen_like.sim.trace import Kind, TraceEvent
 from jepsen_like.sim.verdict import Run
 from raftlog.core.ids import Micros
 from raftlog.core.settings import Settings
-from raftlog.core.versions import LEVEL
 from raftlog.testing.network import NetworkConditions
 
 SECOND: Micros = 1_000_000
@@ -72,7 +71,7 @@ def deposed_leader_plan(*, shards: int = 0) -> Plan:
         resets="crashes and cuts",
         workload=Workload(clients=2, rate=1.0, keys=6, watchers=1),
         placement=Placing(),
-        combination=Combination(features=("witnesses",), has_kafka=False, last_level=LEVEL - 1),
+        combination=Combination(features=("witnesses",), has_kafka=False),
     )
 
 

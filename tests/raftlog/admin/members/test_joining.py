@@ -3,7 +3,7 @@
 import pytest
 
 from raftlog.admin import GroupStatus, StatusReply
-from raftlog.admin.members.joining import CannotJoin, _check_compatible, _remove_node
+from raftlog.admin.members.joining import CannotJoin, NotYet, _check_compatible, _remove_node
 from raftlog.admin.members.view import MembersView
 from raftlog.core.versions import Versions
 from raftlog.pb.admin_pb2 import Can, Member
@@ -34,6 +34,8 @@ def test_an_earlier_release_is_refused_before_it_is_added() -> None:
 def test_a_node_with_the_same_or_later_versions_is_accepted() -> None:
     _check_compatible(view(Can(level=2, vocabulary=3)), "M", Versions(2, 4), HERE)
     _check_compatible(view(None), "M", Versions(), HERE)
+    with pytest.raises(NotYet, match="upgrade the cluster's members first"):
+        _check_compatible(view(Can(level=10, vocabulary=1)), "M", Versions(12), HERE)
 
 
 def test_another_release_of_what_the_machine_depends_on_is_refused() -> None:

@@ -39,6 +39,13 @@ def test_waiting_nodes_get_one_bootstrap_record() -> None:
     assert (made.waiting, made.done) == (("h3:1", "h1:1", "h2:1"), ())
 
 
+def test_a_node_of_too_old_a_release_is_rejected() -> None:
+    old = waiting(2)
+    old.can.level = 10
+    with pytest.raises(CannotInitialise, match="n2 runs too old a release"):
+        plan_bootstrap(nodes(waiting(1), old), NEW)
+
+
 def test_an_interrupted_initialisation_continues_with_the_same_record() -> None:
     went_on = plan_bootstrap(nodes(waiting(1), initialised(2), waiting(3)), NEW)
     assert went_on.cluster == OLD

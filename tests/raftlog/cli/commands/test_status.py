@@ -81,21 +81,22 @@ def test_a_node_of_a_directory_is_shown_with_the_error_that_ended_it(tmp_path: P
 
 def test_status_names_the_nodes_that_a_higher_feature_level_waits_for() -> None:
     def node(name: str, level: int, vocabulary: int = 1) -> StatusReply:
-        group = GroupStatus(machine="KeyValue", does=Can(level=1, vocabulary=1))
+        group = GroupStatus(machine="KeyValue", does=Can(level=11, vocabulary=1))
         can = Can(level=level, vocabulary=vocabulary)
         return StatusReply(name=name, client_address=f"{name}:1", groups=[group], can=can)
 
-    level = "feature level 1 is in force: it rises when "
-    assert render_table({"a:1": node("n1", 2), "b:1": node("n2", 1), "c:1": node("n3", 1)})[-1] == (
+    level = "feature level 11 is in force: it rises when "
+    assert render_table({"a:1": node("n1", 12), "b:1": node("n2", 11), "c:1": node("n3", 11)})[-1] == (
         f"{level}n2, n3 can run a higher one (`raftlog docs upgrading`)"
     )
-    assert render_table({"a:1": node("n1", 2), "b:1": node("n2", 2)})[-1].startswith(
+    assert render_table({"a:1": node("n1", 12), "b:1": node("n2", 12)})[-1].startswith(
         f"{level}every member has reported support"
     )
-    assert render_table({"a:1": node("n1", 1, 2), "b:1": node("n2", 1)})[-1].startswith(
+    assert render_table({"a:1": node("n1", 11, 2), "b:1": node("n2", 11)})[-1].startswith(
         "version of KeyValue 1 is in force"
     )
-    assert len(render_table({"a:1": node("n1", 1), "b:1": node("n2", 1)})) == 3
+    assert len(render_table({"a:1": node("n1", 11), "b:1": node("n2", 11)})) == 3
+    assert "n2 runs too old a release" in str(render_table({"a:1": node("n1", 12), "b:1": node("n2", 10)}))
 
 
 def replica(node: int, machine: str = "KeyValue", *, applied: int = 9, digest: int = 5) -> StatusReply:

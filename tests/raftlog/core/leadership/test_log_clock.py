@@ -13,7 +13,7 @@ from raftlog.core.quorum import Quorum
 from raftlog.core.settings import Settings
 from raftlog.core.state.wall_clocks import WallClocks
 from raftlog.core.status import ClockOffset
-from raftlog.core.versions import KEEPS_TIME, LEVEL, REPORTS_CLOCK, Versions
+from raftlog.core.versions import KEEPS_TIME, LEVEL, Versions
 from tests.golden.harness.cluster import WALL, ScriptedCluster
 
 SECOND: Micros = 1_000_000
@@ -161,14 +161,6 @@ def test_log_time_does_not_step_while_durations_would_count_the_step() -> None:
     set_clocks(cluster, 0)
     cluster.wait(10 * SECOND)
     assert (log_time_error(cluster), term(cluster)) == (-HOUR, 1)
-
-
-def test_a_leader_among_releases_that_report_no_clocks_keeps_its_log_time() -> None:
-    cluster = elect_n1(0, 0, 0, level=REPORTS_CLOCK - 1)
-    set_clocks(cluster, YEAR, 0, 0)
-    cluster.wait(8 * SECOND)
-    assert (log_time_error(cluster), term(cluster)) == (0, 1)
-    assert cluster.core(N1).status().clock_offsets == (ClockOffset(N1, -YEAR),)
 
 
 def test_a_slow_response_does_not_make_an_equal_clock_look_different() -> None:

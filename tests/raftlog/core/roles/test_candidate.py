@@ -15,7 +15,7 @@ from raftlog.core.persistent_state import empty_log
 from raftlog.core.raft import Raft
 from raftlog.core.settings import Settings
 from raftlog.core.state import State
-from raftlog.core.versions import MANY_GROUPS, Versions
+from raftlog.core.versions import OLDEST_LEVEL, Versions
 from tests.golden.harness.cluster import ScriptedCluster
 
 SETTINGS = Settings()
@@ -50,7 +50,7 @@ def test_election_timeouts_are_spread() -> None:
 
 
 def test_pre_votes_of_a_deaf_voter_do_not_delay_the_first_election() -> None:
-    members = replace(membership(["voters=n1..n3"]), versions=Versions(MANY_GROUPS))
+    members = replace(membership(["voters=n1..n3"]), versions=Versions(OLDEST_LEVEL))
     raft = ScriptedCluster(members, versions=members.versions).core(NodeId(1))
     deadline = raft.deadline
     raft.tick(deadline - 1, wall=0)

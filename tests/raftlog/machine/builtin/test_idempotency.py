@@ -241,14 +241,6 @@ async def test_uses_that_cannot_work_are_rejected(world):
         assert await client.call(Journal.read) == []
 
 
-@cluster_test(machine=Journal, level=6)
-async def test_a_cluster_that_is_not_upgraded_says_so(world):
-    async with client_of(world, "a") as client:
-        with pytest.raises(CallFailed, match="upgrade every node"):
-            await client.options(idempotency_key="k").call(Journal.note, "x")
-        assert await client.call(Journal.read) == []
-
-
 @pytest.mark.medium
 @pytest.mark.parametrize("seed", range(3))
 def test_each_key_is_applied_once_while_leaders_crash_and_are_cut_off(seed):

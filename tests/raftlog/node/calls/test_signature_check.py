@@ -215,6 +215,7 @@ def test_every_class_and_entrance_at_each_step_of_a_deployment_and_of_going_back
             await check_calls(world, random, before, ids)
             await restart(world, after, second)
             await wait_until_in_force(first, second)
+            await until(lambda last=last: deployer_of(last).standby)
             await check_calls(world, random, after, ids)
             await restart(world, after, last)
             await wait_until_in_force(last)

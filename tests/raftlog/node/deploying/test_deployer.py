@@ -329,9 +329,12 @@ async def test_a_helper_whose_surroundings_have_changed_hands_over_no_state(worl
 async def test_an_upgraded_cluster_names_its_code_once_all_members_agree(world):
     await pay(world)
     assert deployer_of(world.hosts[0]).deployment is None
+    await world.stop()
     world.level = LEVEL
-    await restart(world, Reworded, world.hosts[0])
-    await restart(world, Till, *world.hosts[1:])
+    for host, machine in zip(world.hosts, (Reworded, Till, Till), strict=True):
+        world.machine = machine
+        await host.start()
+    await wait_until_ready(*world.hosts)
     await until(lambda: "differs in its class" in deployer_of(leader_of(world)).problem, 30)
     await restart(world, Till, world.hosts[0])
     await until(lambda: all(deployer_of(host).deployment for host in world.hosts), 30)
@@ -408,12 +411,11 @@ async def test_a_standby_without_a_state_still_learns_the_current_group_list(wor
 async def test_digests_from_before_the_log_has_named_other_code_are_dropped(world):
     """Two standbys compare their digests, and would report a divergence."""
     await pay(world)
+    await world.stop()
     world.level = LEVEL
-    await restart(world, Till, *world.hosts[:2])
-    late = world.hosts[2]
-    await late.stop()
-    await late.start()
+    await world.start_again()
     leader = await wait_for_leader(world)
+    late = next(host for host in world.hosts if host is not leader)
     while not ((switching := deployer_of(leader).switching) and switching.switch_index):  # noqa: ASYNC110
         await asyncio.sleep(0.0001)
     await late.crash()

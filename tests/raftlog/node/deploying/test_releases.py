@@ -25,6 +25,7 @@ from raftlog.node.conditions import Notice
 from raftlog.node.deploying.deployer import Deployer
 from raftlog.node.deploying.switching import Switching
 from raftlog.node.membership.removal import Removed
+from raftlog.node.state.level_gate import LevelGate
 from raftlog.server.archive_service import ArchiveService
 from raftlog.testing.journal import MemoryJournal
 from raftlog.testing.network import NetworkConditions
@@ -436,7 +437,10 @@ async def test_nodes_that_have_drifted_apart_fail_over_only_if_their_replays_agr
 
 
 @shop_test(nodes=1, level=NAMES_ENVIRONMENT - 1, first_level=NAMES_ENVIRONMENT - 1)
-async def test_entries_from_before_the_upgrade_belong_to_the_first_named_environment(world):
+async def test_entries_from_before_the_upgrade_belong_to_the_first_named_environment(world, monkeypatch):
+    monkeypatch.setattr(
+        LevelGate, "note_applied", lambda gate, entries: None
+    )  # as if its snapshot had failed
     (host,) = world.hosts
     await place(world, 1)
     await stop(host, "kill")
@@ -523,7 +527,11 @@ async def test_hosts_that_differ_for_good_fail_over_with_a_warning_until_they_ar
     world = await form(unused, level=level)
     await place(world, 1)
     assert (deployer_of(leader_of(world)).deployment.code.environment is None) == (level < LEVEL)
-    world.level = LEVEL
+    if level < LEVEL:
+        await world.stop()
+        world.level = LEVEL
+        await world.start_again()
+        await wait_until_ready(*world.hosts)
     for host in world.hosts:
         await deploy(host, 1, money=host.name)
     await until(

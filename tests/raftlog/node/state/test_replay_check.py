@@ -162,11 +162,11 @@ async def test_a_fault_in_the_log_of_an_earlier_release_keeps_the_log_and_the_le
     for _ in range(2):
         await restart(world)
         await asyncio.sleep(6)
-        for _ in range(60):
-            await run(world, (Till.note,))
-        await asyncio.sleep(6)
+        [result] = await run(world, (Till.note,))
+        assert result.kind is Kind.FAILED
+        assert b"raftlog accept" in result.body
         assert all("(Till.sell) now raises KeyError" in warnings_of(host) for host in world.hosts)
-        assert all(node_of(host).serving for host in world.hosts)
+        assert not any(node_of(host).serving for host in world.hosts)
         assert levels(world) == {EARLIER}
         assert not any(node_of(host).newest_snapshot(META_GROUP) for host in world.hosts)
     world.level, world.retention = EARLIER, Retention()
@@ -190,7 +190,6 @@ async def test_backups_and_archives_continue_after_an_old_fault_and_leave_the_wa
     await asyncio.sleep(6)
     addresses = [f"{host.name}:2" for host in world.hosts]
     for _ in range(2):
-        await run(world, (Till.note,))
         await asyncio.sleep(HOLD_TIME / 1e6 + 1)
         notes, options = [], BackupOptions(from_leader=True, replace=True)
         await back_up(

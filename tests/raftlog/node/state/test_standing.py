@@ -37,11 +37,17 @@ def test_no_combination_shows_a_state_that_is_partial_or_in_doubt():
         assert may.query == may.run_timers == (standings <= {Standing.QUARANTINED, Standing.OLD_FAULT})
         assert may.save == (
             standings
-            <= {Standing.QUARANTINED, Standing.OLD_FAULT, Standing.DISPUTED, Standing.OTHER_HASH_SEED}
+            <= {
+                Standing.QUARANTINED,
+                Standing.OLD_FAULT,
+                Standing.DISPUTED,
+                Standing.OTHER_HASH_SEED,
+                Standing.OLD_LEVEL,
+            }
         )
         assert may.query <= may.end_reads <= may.inspect <= may.validate <= may.take_calls
         assert may.query <= may.lead <= (may.apply and may.validate and not is_wrong)
-        assert may.serve_events is not is_wrong
+        assert may.serve_events == (not is_wrong and Standing.OLD_LEVEL not in standings)
         assert may.vouch == (not is_wrong and Standing.QUARANTINED not in standings)
         assert may.share == standings.isdisjoint({Standing.FENCED, Standing.DISPUTED})
         assert may.compact == (Standing.OLD_FAULT not in standings)

@@ -17,7 +17,6 @@ from raftlog.admin.status import cluster_warnings
 from raftlog.core.ids import ClusterId
 from raftlog.core.raft import Raft
 from raftlog.core.ready import NoSpace
-from raftlog.core.versions import HAS_HANDLERS
 from raftlog.machine.builtin import idempotency
 from raftlog.machine.builtin.outbox import Outbox
 from raftlog.machine.event import Position
@@ -75,7 +74,7 @@ async def hangs(sold, delivery):
 
 
 async def ready(world):
-    await until(lambda: leader_of(world).node.status().membership.versions.level >= HAS_HANDLERS)
+    await until(lambda: leader_of(world).node.status().membership.versions.level == world.level)
 
 
 async def statuses(world):
@@ -457,14 +456,6 @@ async def test_shards_without_a_responding_replica_are_named(world, receiver):
     lost = next(reply for reply in replies if reply.handlers)
     others = [reply for reply in replies if reply is not lost]
     assert unreported_groups(others) == [each.machine for each in lost.handlers]
-
-
-@cluster_test(machine=Shop, level=HAS_HANDLERS - 1)
-async def test_below_the_feature_level_nothing_is_declared_and_status_says_so(world, receiver):
-    async with client_of(world, "c") as client:
-        await client.call(Shop.sell, "ada")
-    assert "its handlers get no events until" in await warnings(world)
-    assert not known_handlers((await statuses(world)).values())
 
 
 @pytest.mark.medium

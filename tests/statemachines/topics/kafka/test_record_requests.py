@@ -46,9 +46,6 @@ class Leader(Node):
     async def refuse_to_wait(self, keys, timeout):
         raise Waited
 
-    def feature_level(self, group):
-        return self.level
-
     async def catch_up(self, group):
         self.read_indexes += 1
 
@@ -154,16 +151,12 @@ async def test_the_largest_batch_is_kafkas_default_from_level_7():
     node = Leader()
     assert await node.produce(batch_of_size(1_048_588)) == Code.NONE
     assert await node.produce(batch_of_size(1_048_589)) == Code.MESSAGE_TOO_LARGE
-    node.level = 6
-    assert await node.produce(batch_of_size(1_048_001)) == Code.MESSAGE_TOO_LARGE
     with pytest.raises(TopicsError, match="1,048,000"):
         new_topics().append(Context(level=6), "t", 0, batch_of_size(1_048_001))
 
 
-@pytest.mark.parametrize("level", [6, 7])
-async def test_the_described_batch_limit_is_the_limit_in_force(level):
+async def test_the_described_batch_limit_is_the_limit_in_force():
     node = Leader()
-    node.level = level
     settings = {each["name"]: each["value"] for each in topic_settings(Routing(node), {})}
     limit = int(settings["max.message.bytes"])
     assert await node.produce(batch_of_size(limit)) == Code.NONE

@@ -90,9 +90,6 @@ class Group:
         self.changed.clear()
         await self.changed.wait()
 
-    def feature_level(self, group):
-        return self.world.level
-
     def restored_at(self, group):
         return self.restored
 

@@ -225,17 +225,13 @@ async def test_a_users_table_goes_on_when_the_key_is_changed_back():
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize(
-    "level, error", [(7, "rows that the topic did not delete"), (6, "upgrade all nodes")]
-)
-async def test_a_created_table_is_not_replaced_at_any_price(level, error):
+async def test_a_created_table_is_not_replaced_at_any_price():
     world = source(KEYS["id"])
-    world.level = level
     await world.settle()
     world.sql("insert into t values (9, 'local')", db="copy")
     rebuild(world, KEYS["wider"])
     await world.settle(failing=["in"])
-    assert error in world.status("in").error
+    assert "rows that the topic did not delete" in world.status("in").error
     assert [9, "local"] in world.rows(ALL, "copy")
     world.sql("drop table t", db="copy")
     await assert_equal(world)

@@ -115,10 +115,9 @@ async def test_a_decimal_that_is_a_json_number_keeps_its_digits():
     assert not world.status("in").warning
 
 
-@pytest.mark.parametrize("has_schemas, level", [(True, 7), (False, 7), (True, 6)])
-async def test_an_update_keeps_unchanged_large_values(has_schemas, level):
+@pytest.mark.parametrize("has_schemas", [True, False])
+async def test_an_update_keeps_unchanged_large_values(has_schemas):
     world = FakeLinkCluster()
-    world.level = level
     world.sql("create table t (id integer primary key, n, body text, photo blob, tags, sizes)", db="copy")
     world.fill()
     arrays = {
@@ -137,10 +136,8 @@ async def test_an_update_keeps_unchanged_large_values(has_schemas, level):
         *(record("u", {"id": id, "n": 1} | unchanged, fields) for id in (1, 2)),
     )
     await world.settle()
-    assert world.rows("select * from t", "copy") == [
-        [1, int(level == 7), "long", Blob(b"\xff"), '["a"]', "[1]"]
-    ]
-    assert [at for at, _ in world.refusals()] == ([2] if level == 7 else [1, 2])
+    assert world.rows("select * from t", "copy") == [[1, 1, "long", Blob(b"\xff"), '["a"]', "[1]"]]
+    assert [at for at, _ in world.refusals()] == [2]
     assert "unchanged value" in world.refusals()[0][1]
 
 

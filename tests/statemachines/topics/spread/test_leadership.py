@@ -128,10 +128,3 @@ async def test_leaders_stay_while_no_node_serves_better(world):
         assert leaderships(world) == before
     await asyncio.sleep(BALANCING_SECONDS)
     assert leaderships(world) == before
-
-
-@cluster_test(machine=Topics, level=9)
-async def test_leaders_stay_while_some_nodes_may_serve_without_reporting_it(world):
-    before = leaderships(world)
-    async with brokers_on([host for host in world.hosts if host is not leader_of(world)]):
-        assert leaderships(world) == before

@@ -9,6 +9,7 @@ from jepsen_like.sim.node.disks.integrity import ExpectedDisk
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.membership import Membership
 from raftlog.core.persistent_state import HardState, empty_log
+from raftlog.core.versions import LEVEL
 from raftlog.node.splitting.builder import ChildBuilder
 from raftlog.node.splitting.driver import SplitDriver
 from tests.jepsen_like.sim.node.hosts.worlds import running
@@ -33,7 +34,7 @@ async def test_a_disk_stays_damaged_while_a_split_may_count_its_lost_snapshot_of
     async with running(plan()) as world:
         leader = world.leader()
         host = next(host for host in world.hosts if host is not leader)
-        await until(lambda: not leader.node.core.state.membership.versions.why_no_splits())
+        await until(lambda: leader.node.core.state.membership.versions.level == LEVEL)
         with patch.object(SplitDriver, "_decide_attempt"):
             leader.run_in_background(lambda: leader.node.splits.begin("kv", 2))
             await until(lambda: all(each.node.wal.snapshots.newest(2) for each in world.hosts))

@@ -6,7 +6,6 @@ import msgspec
 import pytest
 
 from jepsen_like.faults import (
-    LAST_RELEASE_LEVEL,
     AnyFault,
     Crash,
     Damage,
@@ -20,6 +19,7 @@ from jepsen_like.faults import (
 )
 from jepsen_like.sim.plan import MachineName, Snapshotting
 from jepsen_like.sim.swarm import FIRST_LATER_SEED, draw
+from raftlog.core.versions import OLDEST_LEVEL
 from tests.jepsen_like.sim.node.plan_builders import SECOND, START, RecordedRun, plan, run_recorded
 
 pytestmark = pytest.mark.slow
@@ -68,7 +68,7 @@ def test_the_level_rises_when_the_last_node_has_left_the_last_release() -> None:
     whole = scene(first, last, last_release=("n1", "n2"))
     assert whole.run.coverage["event/last-release-left"] == 3
     half = scene(first, last_release=("n1", "n2"))
-    assert half.simulation.world.checker.log.membership.membership.versions.level == LAST_RELEASE_LEVEL
+    assert half.simulation.world.checker.log.membership.membership.versions.level == OLDEST_LEVEL
 
 
 def test_a_node_that_joins_with_a_release_that_the_group_has_left_is_upgraded_in_the_end() -> None:
