@@ -350,9 +350,11 @@ def test_timers_that_fire_early_silence_no_leader() -> None:
 
 
 @cluster_test()
-async def test_a_crashed_leader_is_not_named_to_clients(world: SimulatedCluster) -> None:
+async def test_a_crashed_leader_is_not_named_to_clients(world: SimulatedCluster, monkeypatch) -> None:
     """They would be sent there again and again until an election timeout has passed."""
-
+    monkeypatch.setattr(
+        "raftlog.core.raft.Raft.peer_lost", lambda *_: None
+    )  # no early election, as under a lease
     leader = await wait_for_leader(world)
     follower = next(host for host in world.hosts if host is not leader)
     await leader.crash()

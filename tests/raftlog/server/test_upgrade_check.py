@@ -609,6 +609,11 @@ async def serve_two_shops(data: Path, module: ModuleType) -> None:
         )
 
 
+@pytest.fixture(autouse=True)
+def old_releases_may_found_clusters(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftlog.admin.bootstrap.why_too_old", lambda node, level: "")
+
+
 async def has_level(server: Server) -> bool:
     status = server.node.status()
     is_settled = status.committed_membership_index == status.membership_index
