@@ -37,7 +37,7 @@ def key(tmp_path: Path) -> Path:
 def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
     place = tmp_path_factory.mktemp("archive")
     leave_system_files(place)
-    run_cluster(lambda world: archive_snapshots(world, place, 3))
+    run_cluster(lambda world: archive_snapshots(world, place, 4))
     return place
 
 
@@ -89,7 +89,7 @@ def test_only_a_verified_snapshot_displaces_older_ones(
     history = Archive(place).history
     apply_retention(history.files, history.machines[0].catalog, RetentionPlan(FOREVER, ()))
     assert len(list(place.glob("groups/0/snapshots/*"))) == left
-    assert counted(Archive(place, key=key, on_note=lambda text: None), "latest") == 3
+    assert counted(Archive(place, key=key, on_note=lambda text: None), "latest") == 4
 
 
 def test_only_intact_files_get_their_missing_checksums(place: Path, key: Path) -> None:
