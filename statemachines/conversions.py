@@ -8,6 +8,7 @@ import msgspec
 
 from raftlog import Context, Method
 from raftlog.extend import to_seconds
+from raftlog.past.levels import RELEASE_0_6
 
 R = TypeVar("R")
 
@@ -19,8 +20,6 @@ Timestamp: TypeAlias = Annotated[int, msgspec.Meta(extra={"counts": "epoch milli
 """Milliseconds since 1970, which the console shows as a time."""
 Milliseconds: TypeAlias = Annotated[int, msgspec.Meta(extra={"counts": "milliseconds"})]
 """A duration that is a plain integer to callers, and that the console shows with a unit."""
-_CONVERTS_DIRECT_CALLS: Final = 11
-"""The first feature level that converts what a subclass passes to an inherited method. Replays keep their results."""
 
 
 def converting[**P](
@@ -34,11 +33,11 @@ def converting[**P](
 
     def decorate(method: Method[..., ..., R]) -> Method[Concatenate[Context, P], P, R]:
         def direct(machine: object, context: Context, /, *args: Any, **kwargs: Any) -> R:
-            if context.level < _CONVERTS_DIRECT_CALLS:
+            if context.level < RELEASE_0_6:
                 return method.function(machine, context, *args, **kwargs)
             args = convert(*args, **kwargs)
             # At later levels, raftlog has converted the durations, and has rejected bare numbers.
-            if context.level == _CONVERTS_DIRECT_CALLS and (durations := method.call.durations):
+            if context.level == RELEASE_0_6 and (durations := method.call.durations):
                 args, _ = durations.convert(args, {}, _as_at_level_11)
             return method.function(machine, context, *args)
 

@@ -18,6 +18,7 @@ from typing import Annotated
 import msgspec
 
 from raftlog import Context, EmittedTooMuch, Event, Machine, MachineError, Undo, command, query
+from raftlog.past.levels import RELEASE_0_2
 from statemachines.conversions import IN_MILLISECONDS, LogTime, Milliseconds, converting
 
 MAX_TTL = 24 * 3600 * 1000
@@ -25,10 +26,6 @@ MAX_TTL = 24 * 3600 * 1000
 MAX_WAITING = 1000
 """The max number of clients that may wait for one lock."""
 
-_UNCLAIMED_OFFERS_LEVEL = 4
-"""The first feature level at which `Locks` maintains `untold` and `left_out`."""
-_PARTIAL_RELEASE_LEVEL = 4
-"""The first feature level at which ended sessions and expired leases are cleaned up in batches."""
 _MAX_RELEASED = 32
 """The batch size of cleanup: the locks that one command releases, or checks for an expired lease."""
 _RELEASES_BY_TIMER = 8
@@ -303,7 +300,7 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
             self._release_later(context)
             return True
         del self.sessions[session]
-        expire_lease = context.level < _PARTIAL_RELEASE_LEVEL
+        expire_lease = context.level < RELEASE_0_2
         for name in names:
             lock, issued = _without_session(
                 session, self._current_lock(name), context.monotonic, self.issued, expire_lease=expire_lease
@@ -412,7 +409,7 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
 
     def _is_unclaimed(self, context: Context, name: str, lease: Lease) -> bool:
         """Return whether `lease` was offered to a waiter that has not yet claimed it."""
-        if context.level < _UNCLAIMED_OFFERS_LEVEL:
+        if context.level < RELEASE_0_2:
             return False
         stored = self.locks.get(name, _FREE).lease
         return stored is None or lease.token != stored.token or name in self.untold
@@ -433,7 +430,7 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
         self._store_time_offset(context)
         if lock is not self.locks.get(name):  # unchanged if a waiter only repeats its request
             self._store_lock(context, name, lock, issued)
-        if context.level >= _PARTIAL_RELEASE_LEVEL:
+        if context.level >= RELEASE_0_2:
             if self._ended_sessions:
                 self._release_locks(context)
             self._remove_ended_leases(context)
@@ -446,7 +443,7 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
         return Lock(msgspec.structs.replace(lock.lease, token=self.issued), lock.waiting), self.issued
 
     def _store_time_offset(self, context: Context) -> None:
-        self.left_out = context.left_out if context.level >= _UNCLAIMED_OFFERS_LEVEL else None
+        self.left_out = context.left_out if context.level >= RELEASE_0_2 else None
 
     def _store_lock(self, context: Context, name: str, lock: Lock, issued: int) -> None:
         """Store a lock, or delete it if it is free, and update its events, timer and indexes."""
@@ -464,7 +461,7 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
         old_lock = self.locks.get(name, _FREE)
         if old_lock.waiting or lock.waiting:
             self._index_queue(context, name, lock)
-        if context.level >= _PARTIAL_RELEASE_LEVEL and len(lock.waiting) > len(old_lock.waiting):
+        if context.level >= RELEASE_0_2 and len(lock.waiting) > len(old_lock.waiting):
             # A command adds at most one waiter and then changes nothing else, so there is no need to scan the
             # queue.
             joined = lock.waiting[-1].session
@@ -491,7 +488,7 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
         """Update `_queued` to match a lock's wait queue."""
         if not lock.waiting or lock.lease is None:
             self._queued.pop(name, None)
-        elif context.level >= _PARTIAL_RELEASE_LEVEL:
+        elif context.level >= RELEASE_0_2:
             queued = self._queued.setdefault(name, {})
             queued.pop(lock.lease.holder, None)
             queued[lock.waiting[-1].holder] = None
@@ -522,7 +519,7 @@ class Locks(Machine, emits=[Offered, HolderChanged]):
     def _locks_of(self, session: int, context: Context) -> list[str] | dict[str, int]:
         """Return the names of a session's locks, upgrading a stored list to a dict if the feature level allows."""
         names = self.sessions.get(session, [])
-        if isinstance(names, list) and context.level >= _PARTIAL_RELEASE_LEVEL:
+        if isinstance(names, list) and context.level >= RELEASE_0_2:
             names = {name: number for number, name in enumerate(names, self._bindings)}
             if names:
                 self.sessions[session] = names

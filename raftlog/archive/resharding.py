@@ -24,7 +24,6 @@ from raftlog.core.membership import Membership, MembershipAt
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.core.placement import replicas_in_place_of, tolerated_failures
 from raftlog.core.split import Attempt, BuiltChildren, Split, replacing_split, running_split
-from raftlog.core.versions import PLACES_GROUPS
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.dividing.children import ChildState, Division
 from raftlog.machine.dividing.workspace import Workspace
@@ -40,6 +39,7 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.taking_over.takeover import NameReplaced, StateLost, Takeover
 from raftlog.node.splitting import steps
 from raftlog.node.splitting.driver import why_not_multiple
+from raftlog.past.levels import RELEASE_0_3
 from raftlog.storage.snapshots import Manifest, SnapshotId
 from raftlog.upgrade.moved_keys import example_routes
 from raftlog.util.text import describe_error
@@ -234,9 +234,9 @@ def _divide_next(
     workspace = Workspace(machine, folder)
     manifest, pieces = _read_state(file, parent, workspace)
     old = manifest.meta.membership.membership
-    if old.versions.level < PLACES_GROUPS:
+    if old.versions.level < RELEASE_0_3:
         raise BackupRefused(
-            f"the backup is at feature level {old.versions.level}, and shards need {PLACES_GROUPS}: restore it "
+            f"the backup is at feature level {old.versions.level}, and shards need {RELEASE_0_3}: restore it "
             "without --shards, and then run `raftlog machine split`"
         )
     attempt = Attempt(listed.changes + 1, Membership.of_voters(old.members))

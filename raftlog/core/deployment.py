@@ -14,7 +14,7 @@ import msgspec
 from raftlog.core.digests import have_same_results
 from raftlog.core.entry import NEW_HISTORY, Entry, EntryKind
 from raftlog.core.ids import EntryId, GroupId, Index, Micros, NodeId, Term
-from raftlog.core.versions import NAMES_ENVIRONMENT
+from raftlog.past.levels import RELEASE_0_6
 
 MARK: Final = b"mark state"
 """The payload of a mark."""
@@ -53,7 +53,7 @@ class Code(msgspec.Struct, frozen=True, array_like=True):
     In a node's own code, these are the parts that its operator has named.
     """
     environment: Surroundings | None = None
-    """The libraries, the data files and the release's name. None below `NAMES_ENVIRONMENT`, and outside a node."""
+    """The libraries, the data files and the release's name. None below `RELEASE_0_6`, and outside a node."""
     former: Code | None = None
     """The identity that release 0.5.0 gives the same sources, if that is another. No log holds this field."""
 
@@ -92,7 +92,7 @@ class Code(msgspec.Struct, frozen=True, array_like=True):
 
     def at_level(self, level: int) -> Code:
         """Return this code as the nodes of a feature level know it."""
-        if level >= NAMES_ENVIRONMENT:
+        if level >= RELEASE_0_6:
             return self
         return msgspec.structs.replace(self.former or self, environment=None, per_host=self.per_host)
 

@@ -66,7 +66,7 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     `wanted` may equal `nodes` meanwhile: a removal that was withdrawn can still commit, and must then be undone.
     """
     pinned: bool = False
-    """Whether an operator has chosen the nodes, so that balancing leaves the group alone. Needs `STEERS_MOVES`."""
+    """Whether an operator has chosen the nodes, so that balancing leaves the group alone."""
 
     @classmethod
     def on(cls, nodes: Collection[NodeId], *, replicas: int, leader: NodeId, epoch: int) -> Placement:
@@ -130,7 +130,7 @@ class PlacementPolicy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
     """The members that should store no placed group."""
     moves_per_minute: int = 0
     bytes_per_second: int = 0
-    """The max average rates of the cluster's moves other than repairs; 0 is no limit. Both need `STEERS_MOVES`."""
+    """The max average rates of the cluster's moves other than repairs; 0 is no limit."""
 
     def interval_after(self, size: int) -> Micros:
         """Return the time that the limits require between the start of a move of `size` bytes and the next start."""

@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Self, dataclass_transform
 
 import msgspec
 
-from raftlog.core.versions import KEEPS_VALUES, SENDS_WHOLE
+from raftlog.core.versions import KEEPS_VALUES
 from raftlog.machine.invalid_defaults import lenient_decoder
 from raftlog.machine.serialization import (
     MachineRefused,
@@ -22,6 +22,7 @@ from raftlog.machine.serialization import (
 )
 from raftlog.machine.value_encoders import ResultEncoder
 from raftlog.machine.values.object_fields import SCALAR_TYPES
+from raftlog.past.levels import RELEASE_0_2
 from raftlog.util.annotations import annotations_of, hints_of, signature_of
 from raftlog.util.picklable_error import Portable
 
@@ -186,8 +187,8 @@ def encoder_of(error: type[MachineError]) -> ResultEncoder | None:
 
 
 def is_declared(error: MachineError, errors: tuple[type[MachineError], ...], level: int) -> bool:
-    """Return whether `error` is one of the declared `errors`. Subclasses count from feature level `SENDS_WHOLE` on."""
-    return isinstance(error, errors) if level >= SENDS_WHOLE else type(error) in errors
+    """Return whether `error` is one of the declared `errors`. Subclasses count from feature level `RELEASE_0_2` on."""
+    return isinstance(error, errors) if level >= RELEASE_0_2 else type(error) in errors
 
 
 def error_decoder(errors: Sequence[type[MachineError]], where: str) -> Callable[[bytes], MachineError]:

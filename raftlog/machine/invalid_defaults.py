@@ -7,7 +7,7 @@ that it fills in for a missing field. So these defaults are omitted from the enc
 
 Arguments are positional, so a client can omit only trailing defaults. Nodes of every release accept the shortened
 call. A forbidden default that precedes another argument must be sent, and nodes accept that command only from
-feature level `FILLS_DEFAULTS` on. Older logs contain such commands, which were rejected, and replays and replicas
+feature level `RELEASE_0_3` on. Older logs contain such commands, which were rejected, and replays and replicas
 of an earlier release must reach the same state.
 """
 

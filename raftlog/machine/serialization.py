@@ -16,10 +16,10 @@ from typing import Any
 import msgspec
 from msgspec import inspect as shapes
 
-from raftlog.core.versions import SENDS_WHOLE
 from raftlog.machine.values.nodes import OBJECT_TYPES, has_node, walk_type
 from raftlog.machine.values.object_fields import field_names
 from raftlog.machine.values.type_tree import UnsupportedType, is_native, type_tree
+from raftlog.past.levels import RELEASE_0_1, RELEASE_0_2
 
 USER_ERRORS = (Exception, SystemExit)
 """What decoding a call may raise. It runs the user's code, such as `__post_init__` or an enum's `_missing_`."""
@@ -63,10 +63,6 @@ def contains(annotation: Any, kinds: type | tuple[type, ...]) -> bool:
 encode_result = msgspec.msgpack.Encoder(order="deterministic").encode
 """Encodes a value with its dicts and sets sorted."""
 
-SORTS_ALL_KEYS = 2
-"""The feature level from which results may contain dicts with non-string keys. Below it, such a result is a fault."""
-SORTS_OBJECTS = 3
-"""The feature level from which results may contain dicts whose keys are objects, such as dataclasses."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _NATIVE = (bytes, bytearray, dt.datetime, dt.date, dt.time, dt.timedelta, uuid.UUID, Decimal)
@@ -78,12 +74,12 @@ def encode_sorted(value: object, level: int) -> bytes:
     Raises:
         TypeError: the value cannot be encoded, at all or at this feature level.
     """
-    if level < SORTS_ALL_KEYS:
+    if level < RELEASE_0_1:
         return encode_result(value)
     try:
         return _encode(msgspec.to_builtins(value, builtin_types=_NATIVE, order="deterministic"))
     except TypeError:  # keys of several types, which do not compare, or objects
-        if level < SORTS_OBJECTS:
+        if level < RELEASE_0_1:
             msgspec.to_builtins(value, builtin_types=_NATIVE)  # refuses objects
         return _encode(map_deep(value, _sort_keys))
 
@@ -117,12 +113,12 @@ def with_private_fields(value: object) -> object:
 
 
 def encode_whole(value: object, level: int) -> bytes:
-    """Encode a value deterministically, including its private fields from feature level `SENDS_WHOLE` on.
+    """Encode a value deterministically, including its private fields from feature level `RELEASE_0_2` on.
 
     Raises:
         TypeError: the value cannot be encoded, at all or at this feature level.
     """
-    if level >= SENDS_WHOLE:
+    if level >= RELEASE_0_2:
         return _encode(map_deep(value, _sort_keys, whole=True))
     try:
         return encode_result(value)

@@ -15,20 +15,7 @@ from uuid import UUID
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
-from raftlog.core.versions import (
-    COMMANDS_ARE_ATOMIC,
-    HAS_NOW,
-    HAS_TIMERS,
-    HAS_UNIQUE_IDS,
-    KEEPS_DATES,
-    KEEPS_EFFECTS,
-    KEEPS_TIME,
-    KEEPS_VALUES,
-    KNOWS_CALLERS,
-    LEVEL,
-    REQUIRES_UNITS,
-    SEEDS_BY_TIME,
-)
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, KEEPS_DATES, KEEPS_VALUES, LEVEL, REQUIRES_UNITS
 from raftlog.machine.event import MAX_BYTES_PER_COMMAND, AnyEvent, EventBuffer, check_events
 from raftlog.machine.result import Result
 from raftlog.machine.saving.attributes import ClassState
@@ -45,6 +32,7 @@ from raftlog.machine.timer_requests import (
 )
 from raftlog.machine.undo import Undo
 from raftlog.machine.values.durations import to_milliseconds
+from raftlog.past.levels import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6
 from raftlog.util.picklable_error import Portable
 from raftlog.util.text import describe_error
 from raftlog.util.units import Duration, to_seconds
@@ -190,7 +178,7 @@ class Context:
         If the state machine binds something to the session, `StateMachine.session_ended` tells it when to release
         that. The client is notified of the loss too. Each shard has its own sessions, whose ids repeat in other shards.
         """
-        if self._session and self.level >= KEEPS_TIME:
+        if self._session and self.level >= RELEASE_0_2:
             self._bind(self._session)
         return self._session
 
@@ -204,7 +192,7 @@ class Context:
 
         False without a session, and over HTTP, where all requests share the session of the node that received them.
         """
-        return bool(self._session) and not (self.by_own_node and self.level >= KNOWS_CALLERS)
+        return bool(self._session) and not (self.by_own_node and self.level >= RELEASE_0_3)
 
     @property
     def now(self) -> datetime:
@@ -213,7 +201,7 @@ class Context:
         Raises:
             RuntimeError: some members still run a release without this property.
         """
-        self._require_level("now", HAS_NOW)
+        self._require_level("now", RELEASE_0_6)
         return _EPOCH + timedelta(microseconds=self.log_time)
 
     @property
@@ -247,7 +235,7 @@ class Context:
         Example:
             self.orders[context.unique_id] = order
         """
-        self._require_level("unique_id", HAS_UNIQUE_IDS)
+        self._require_level("unique_id", RELEASE_0_4)
         # States store these ids, so no release may change the hash. A restored log reuses positions, at later times.
         place = b"%d %d %d %d" % (self.group, self.index, self.ordinal, self.log_time)
         return UUID(bytes=blake2b(place, digest_size=16).digest(), version=4)
@@ -270,7 +258,7 @@ class Context:
         """
         identity = self.identity
         if self._random is None or self._seeded_for != identity:
-            time = self.log_time if self.level >= SEEDS_BY_TIME else 0
+            time = self.log_time if self.level >= RELEASE_0_2 else 0
             self._random = Random(time << 128 | self.group << 64 | identity)
             self._seeded_for = identity
         return self._random
@@ -297,7 +285,7 @@ class Context:
                 self.index,
                 self.ordinal,
                 self.level,
-                keep_on_error and KEEPS_EFFECTS <= self.level < COMMANDS_ARE_ATOMIC,
+                keep_on_error and RELEASE_0_5 <= self.level < COMMANDS_ARE_ATOMIC,
             )
 
     @property
@@ -388,7 +376,7 @@ class Context:
     @property
     def has_timers(self) -> bool:
         """Whether commands may set timers. False while some members run a release without timers."""
-        return self.level >= HAS_TIMERS
+        return self.level >= RELEASE_0_2
 
     def _set_timer(
         self,
@@ -402,7 +390,7 @@ class Context:
     ) -> None:
         if not self.has_timers:
             raise RuntimeError(
-                f"timers need feature level {HAS_TIMERS}, and the cluster is at {self.level}: upgrade all its members"
+                f"timers need feature level {RELEASE_0_2}, and the cluster is at {self.level}: upgrade all its members"
             )
         if self.level >= KEEPS_VALUES:
             options = {"name": name is not None, "trust_clock": trusts_clock, "keep_on_error": keep_on_error}
@@ -432,7 +420,7 @@ class Context:
             self._durations = outer
 
     def _change_type(self, keep_on_error: bool) -> type[TimerChange]:
-        is_kept = keep_on_error and KEEPS_EFFECTS <= self.level < COMMANDS_ARE_ATOMIC
+        is_kept = keep_on_error and RELEASE_0_5 <= self.level < COMMANDS_ARE_ATOMIC
         return KeptTimerChange if is_kept else TimerChange
 
     def savepoint(self) -> AbstractContextManager[None]:

@@ -16,7 +16,7 @@ from typing import Any, ClassVar, Final, get_args, get_origin
 import msgspec
 
 from raftlog.core.entry import Command
-from raftlog.core.versions import ENCODES_MORE_TYPES, FILLS_DEFAULTS, KEEPS_VALUES, LEVEL, LIMITS_RESULTS
+from raftlog.core.versions import KEEPS_VALUES, LEVEL, LIMITS_RESULTS
 from raftlog.machine import inheritance
 from raftlog.machine.errors import MachineError, encode_error, is_declared
 from raftlog.machine.event import AnyEvent
@@ -36,6 +36,7 @@ from raftlog.machine.values.type_tree import UnknownZone, is_table, without_tabl
 from raftlog.machine.values.validation import InvalidValue
 from raftlog.past.contested_names import resolve_contested_names
 from raftlog.past.declared_errors import collide_as_at_level_11, encode_early_error
+from raftlog.past.levels import RELEASE_0_3, RELEASE_0_4
 from raftlog.util.annotations import hints_of
 
 NO_MATCHING_METHOD = refusal(Kind.BAD_COMMAND, "no such method, or arguments that do not fit it")
@@ -290,7 +291,7 @@ class Machine(StateMachine):
         try:
             call = table.decode(command)
         except ValueError:
-            if context.level < FILLS_DEFAULTS or (call := table.decode_with_defaults(command)) is None:
+            if context.level < RELEASE_0_3 or (call := table.decode_with_defaults(command)) is None:
                 return NO_MATCHING_METHOD
         row = table.rows[type(call)]
         try:
@@ -329,10 +330,7 @@ class Machine(StateMachine):
                 call = decode(commands[ordinal].body)
             except ValueError:
                 body = commands[ordinal].body
-                if (
-                    context.level < FILLS_DEFAULTS
-                    or (call := self._commands.decode_with_defaults(body)) is None
-                ):
+                if context.level < RELEASE_0_3 or (call := self._commands.decode_with_defaults(body)) is None:
                     append(NO_MATCHING_METHOD)
                     continue
             row = rows[type(call)]
@@ -588,7 +586,7 @@ def _declared_error(row: Call, error: MachineError, level: int, max_level: int) 
         raise error
     if level < KEEPS_VALUES:
         collide_as_at_level_11(error)
-    if level < ENCODES_MORE_TYPES:
+    if level < RELEASE_0_4:
         return Result(Kind.ERROR, encode_early_error(error, level, is_subclass=type(error) not in row.errors))
     return Result(Kind.ERROR, encode_error(error, min(level, max_level)))
 

@@ -3,6 +3,8 @@
 Today's code enters this package by guarded calls. A lazy import must be resolved before commands run, because an import
 can fail on one replica only. This file must import nothing.
 
+`levels` is the table of the released feature levels.
+
 State machines in Python:
 
 - `mistyped_fields`, `state_search`: at level 11, undo a partial update that leaves a mistyped value in the state.

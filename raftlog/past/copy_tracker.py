@@ -3,8 +3,9 @@
 from collections.abc import Mapping
 from typing import Final
 
-from raftlog.core.versions import FINDS_TABLE_COPIES, GUARDS_SQL_ROWS, OBEYS_KEY_PRAGMAS
+from raftlog.core.versions import GUARDS_SQL_ROWS
 from raftlog.past import legacy_table_copies
+from raftlog.past.levels import RELEASE_0_4, RELEASE_0_5
 from raftlog.past.table_copies import TableCopy, advice_for, find_copy
 from raftlog.sqlite.connection import RuledConnection
 from raftlog.sqlite.schema import Schema
@@ -28,7 +29,7 @@ class CopyTracker:
     @property
     def is_active(self) -> bool:
         """Whether the feature level of the current command looks for copies."""
-        return FINDS_TABLE_COPIES <= self._rules.context.level < GUARDS_SQL_ROWS
+        return RELEASE_0_4 <= self._rules.context.level < GUARDS_SQL_ROWS
 
     def begin_attempt(self) -> None:
         self._copies = None
@@ -89,4 +90,4 @@ class CopyTracker:
 
     @property
     def _has_modes(self) -> bool:
-        return self._connection.activity.in_command and self._connection.agreed_level >= OBEYS_KEY_PRAGMAS
+        return self._connection.activity.in_command and self._connection.agreed_level >= RELEASE_0_5

@@ -1,9 +1,9 @@
 """How the declared errors of commands became results at earlier feature levels."""
 
-from raftlog.core.versions import SENDS_WHOLE
 from raftlog.machine.errors import MachineError, encoder_of, field_values, has_message, sent_values
 from raftlog.machine.serialization import encode_result, encode_whole
 from raftlog.machine.values.object_fields import SCALAR_TYPES
+from raftlog.past.levels import RELEASE_0_2
 
 
 def collide_as_at_level_11(error: MachineError) -> None:
@@ -21,14 +21,14 @@ def collide_as_at_level_11(error: MachineError) -> None:
 
 
 def encode_early_error(error: MachineError, level: int, *, is_subclass: bool) -> bytes:
-    """Do the work of `encode_error` below the feature level `ENCODES_MORE_TYPES`.
+    """Do the work of `encode_error` below the feature level `RELEASE_0_4`.
 
     Raises:
         TypeError: the error cannot be encoded at this feature level, so the command's result is a fault.
     """
-    if level < SENDS_WHOLE and has_message(error):
+    if level < RELEASE_0_2 and has_message(error):
         raise TypeError(f"{type(error).__name__} takes no sentence yet")
-    parts = type(error).__name__, *(sent_values(error) if level >= SENDS_WHOLE else field_values(error))
+    parts = type(error).__name__, *(sent_values(error) if level >= RELEASE_0_2 else field_values(error))
     encoder = encoder_of(type(error))  # type: ignore[arg-type]
     # 0.3.0 let the subclasses of a declared error have any fields.
     if encoder is not None and not encoder.is_native and not is_subclass:

@@ -1,4 +1,4 @@
-"""`LegacyStatement`: how commands classify statements below the feature level `TOKENIZES_SQL`.
+"""`LegacyStatement`: how commands classify statements below the feature level `RELEASE_0_4`.
 
 These rules misread some comments, strings and names. Never fix them: logs must replay with identical results.
 """

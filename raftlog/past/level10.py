@@ -1,4 +1,4 @@
-"""`Level10Transaction`: sweeps as below the feature level `STORES_WHOLE_ROWS`, so that old logs replay unchanged.
+"""`Level10Transaction`: sweeps as below the feature level `RELEASE_0_6`, so that old logs replay unchanged.
 
 It takes a row with equal bytes for unchanged, and estimates the sizes of assigned rows. Results depend on both.
 """

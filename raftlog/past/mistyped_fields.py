@@ -19,7 +19,6 @@ from uuid import UUID
 import msgspec
 
 from raftlog.core.entry import Command
-from raftlog.core.versions import JUDGES_FINAL_STATE
 from raftlog.machine.applying.faults import stops_applying
 from raftlog.machine.applying.partial_updates import method_caller, running_updates
 from raftlog.machine.applying.state_classes import MISSING, ClassFields
@@ -31,6 +30,7 @@ from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.values.models import is_model
 from raftlog.machine.values.object_fields import set_field
 from raftlog.past.error_handlers import ErrorHandlers
+from raftlog.past.levels import RELEASE_0_6
 from raftlog.past.state_search import StateSearch
 from raftlog.past.stray_values import StrayValues
 
@@ -90,7 +90,7 @@ class MistypedFields:
         try:
             result = work(*args)
         except BaseException as error:
-            if self._classes and not stops_applying(error, JUDGES_FINAL_STATE):
+            if self._classes and not stops_applying(error, RELEASE_0_6):
                 if isinstance(machine, type) or is_atomic(type(machine)):
                     self._raise_with_lines(error)
                 elif problem := self._repair(machine, has_failed=True):
@@ -387,6 +387,6 @@ def _try_converting(fields: ClassFields, name: str, item: object) -> tuple[objec
     try:
         return fields.converted(name, item), ""
     except Exception as error:  # converting runs the hooks of the user's classes
-        if stops_applying(error, JUDGES_FINAL_STATE):
+        if stops_applying(error, RELEASE_0_6):
             raise
         return item, str(error) if isinstance(error, TypeError) else f"converting {name} raises {error!r}"

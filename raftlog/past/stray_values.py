@@ -15,12 +15,12 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect as shapes
 
-from raftlog.core.versions import JUDGES_FINAL_STATE
 from raftlog.machine.applying.faults import stops_applying
 from raftlog.machine.applying.state_classes import state_classes
 from raftlog.machine.values.field_values import FieldType
 from raftlog.machine.values.nodes import OBJECT_TYPES, SET_TYPES, ModelType, classes_of, unwrapped
 from raftlog.machine.values.object_fields import SCALAR_TYPES
+from raftlog.past.levels import RELEASE_0_6
 from raftlog.past.state_search import with_fields, with_parts
 
 MAX_ITEMS: Final = 16
@@ -68,7 +68,7 @@ class _Place:
         try:
             self._type.convert(value)
         except Exception as error:  # converting runs the hooks of the user's classes
-            if stops_applying(error, JUDGES_FINAL_STATE):
+            if stops_applying(error, RELEASE_0_6):
                 raise
             return value is msgspec.UNSET
         return True

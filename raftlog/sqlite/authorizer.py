@@ -9,9 +9,9 @@ import sqlite3
 import time
 
 from raftlog.core.ids import Micros
-from raftlog.core.versions import RELOADS_VIEWS, SETS_SQL_HEADER, SQL_TRANSACTION_OPTIONS, TRANSACTIONS
 from raftlog.machine.sandbox.queries import query_time
 from raftlog.machine.state_machine import Context
+from raftlog.past.levels import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4
 from raftlog.sqlite.deferred_keys import PROBE
 from raftlog.sqlite.errors import NoValue
 from raftlog.sqlite.sql_text import normalise
@@ -72,8 +72,6 @@ _DEFINITION_ACTIONS = frozenset(
 )  # fmt: skip
 _INDEX_ACTIONS = frozenset((sqlite3.SQLITE_CREATE_INDEX, sqlite3.SQLITE_REINDEX))
 
-SAME_ON_ALL_BUILDS_LEVEL = 4
-"""The first feature level at which statements behave identically under every SQLite build and Python version."""
 
 UNREAD_TIME = -1
 """The log time in the context of a query that has not read the clock."""
@@ -166,7 +164,7 @@ class StatementRules:
     @property
     def settable_pragmas(self) -> tuple[str, ...]:
         """The `HEADER_PRAGMAS` that the current command may set."""
-        if self.context.level < SETS_SQL_HEADER:
+        if self.context.level < RELEASE_0_3:
             return ()
         return ("application_id",) if self.has_migrations else HEADER_PRAGMAS
 
@@ -211,11 +209,7 @@ class StatementRules:
         if self.privileged:
             return sqlite3.SQLITE_OK
         self.was_authorized = True
-        if (
-            action == sqlite3.SQLITE_READ
-            and first in _TEMPORARY_SCHEMA
-            and self.context.level >= TRANSACTIONS
-        ):
+        if action == sqlite3.SQLITE_READ and first in _TEMPORARY_SCHEMA and self.context.level >= RELEASE_0_2:
             return sqlite3.SQLITE_IGNORE  # ORMs list temporary tables: hide raftlog's own
         reads_data_version = (action, first) == (sqlite3.SQLITE_PRAGMA, "data_version")
         if reads_data_version and "data_version" not in self.statement.lower():
@@ -230,7 +224,7 @@ class StatementRules:
             action == sqlite3.SQLITE_PRAGMA
             and (pragma := (first or "").lower()) in HEADER_PRAGMAS
             and database in (None, "main")
-            and self.context.level >= SETS_SQL_HEADER
+            and self.context.level >= RELEASE_0_3
         ):
             return self._authorize_header_pragma(pragma, sets=second is not None)
         # Past the special cases, apply the general rules, and then the stricter ones for queries.
@@ -257,7 +251,7 @@ class StatementRules:
             self.touched_names.update(name.lower() for name in (first, second) if name)
             if action in _DEFINITION_ACTIONS:
                 self.changed_definitions.update(name for name in (first, second) if name)
-            self.changes_schema |= action in _VIEW_ACTIONS and self.context.level >= RELOADS_VIEWS
+            self.changes_schema |= action in _VIEW_ACTIONS and self.context.level >= RELEASE_0_4
             self.computes_index |= action in _INDEX_ACTIONS
         self.changes_schema |= action in _SCHEMA_ACTIONS or (
             action in _WRITE_ACTIONS and (first or "").startswith("sqlite_stat")
@@ -285,7 +279,7 @@ class StatementRules:
         """Return why a statement must not write to a shadow table, or None. Only its virtual table may write there."""
         if action == sqlite3.SQLITE_READ:
             return None
-        if action == sqlite3.SQLITE_PRAGMA and self.context.level >= SQL_TRANSACTION_OPTIONS:
+        if action == sqlite3.SQLITE_PRAGMA and self.context.level >= RELEASE_0_3:
             return None  # such as `table_info`, which programs run on every table
         for name in self.shadow_tables.intersection(names):
             if name.lower() in normalise(self.statement).lower():

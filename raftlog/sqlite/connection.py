@@ -7,22 +7,14 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from raftlog.core.versions import (
-    LEVEL,
-    PROGRAM_FUNCTIONS,
-    SQL_TRANSACTION_OPTIONS,
-    TOKENIZES_SQL,
-)
+from raftlog.core.versions import LEVEL
 from raftlog.machine.applying.faults import CallInterrupted
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.database_file import FILE_FAILURES
 from raftlog.past.legacy_classifier import LegacyStatement
+from raftlog.past.levels import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4
 from raftlog.sqlite.activity import Activity
-from raftlog.sqlite.authorizer import (
-    SAME_ON_ALL_BUILDS_LEVEL,
-    STEPS_PER_CHECK,
-    StatementRules,
-)
+from raftlog.sqlite.authorizer import STEPS_PER_CHECK, StatementRules
 from raftlog.sqlite.classifier import SqlStatement
 from raftlog.sqlite.command_limits import CommandLimits
 from raftlog.sqlite.deterministic_functions import DeterministicFunctions
@@ -90,7 +82,7 @@ class RuledConnection:
         """Return the classifier for a feature level, by default for the level of the running command or query."""
         if level is None:
             level = 0 if self.activity.is_migrating else self.rules.context.level
-        return SqlStatement if level >= TOKENIZES_SQL else LegacyStatement
+        return SqlStatement if level >= RELEASE_0_4 else LegacyStatement
 
     def split(self, script: str) -> Iterator[str]:
         """Split a script into statements by the rules of the running work."""
@@ -98,11 +90,11 @@ class RuledConnection:
 
     def install_functions(self, functions: Sequence[SqlFunction]) -> bool:
         """Register a class's SQL functions if the feature level has them. Return whether that changed anything."""
-        return self._user_functions.install(functions if self.level >= PROGRAM_FUNCTIONS else ())
+        return self._user_functions.install(functions if self.level >= RELEASE_0_3 else ())
 
     def set_level(self, level: int) -> None:
         """Install the SQL functions and limits of a feature level."""
-        self.level, uniform = level, level >= SAME_ON_ALL_BUILDS_LEVEL
+        self.level, uniform = level, level >= RELEASE_0_2
         self._library_functions.set_level(level)
         self._functions.add_dates(self.raw, indexed=uniform)
         for limit, default in _LIMITS.items():
@@ -111,7 +103,7 @@ class RuledConnection:
     @property
     def same_on_all_builds(self) -> bool:
         """Whether the feature level makes statements behave identically under every SQLite build and Python version."""
-        return self.level >= SAME_ON_ALL_BUILDS_LEVEL
+        return self.level >= RELEASE_0_2
 
     @property
     def agreed_level(self) -> int:
@@ -166,7 +158,7 @@ class RuledConnection:
     def reset_limits(self) -> None:
         """Return to the ordinary limits, and count growth from the present size of the database."""
         limits = CommandLimits()
-        if self.level >= SQL_TRANSACTION_OPTIONS:
+        if self.level >= RELEASE_0_3:
             pages, page_bytes = (
                 self.execute_anew(f"pragma page_{name}").fetchone()[0] for name in ("count", "size")
             )
@@ -176,7 +168,7 @@ class RuledConnection:
 
     def raise_limits(self, *, factor: int = 1, migration: bool = False) -> None:
         """Raise the limits of the running command or dry run, which must have its own transaction."""
-        if self.level >= SQL_TRANSACTION_OPTIONS:
+        if self.level >= RELEASE_0_3:
             limits = self.limits
             limits.factor, limits.is_migration = max(limits.factor, factor), limits.is_migration or migration
             self.rules.max_steps = max(self.rules.max_steps, limits.step_factor * self.max_steps)
@@ -229,7 +221,7 @@ class RuledConnection:
         return error
 
     def _limit_advice(self, attribute: str) -> str:
-        if self.rules.is_query or self.level < SQL_TRANSACTION_OPTIONS:
+        if self.rules.is_query or self.level < RELEASE_0_3:
             return ""
         return f"; to raise the limit, set the driver's option limit_factor, or {attribute} in your class"
 

@@ -23,9 +23,10 @@ from contextlib import contextmanager, suppress
 from typing import Final, TypeVar
 from weakref import WeakKeyDictionary
 
-from raftlog.core.versions import GUARDS_SQL_ROWS, KEEPS_REBUILT_TABLES, OBEYS_KEY_PRAGMAS
+from raftlog.core.versions import GUARDS_SQL_ROWS
 from raftlog.past.copy_tracker import CopyTracker
 from raftlog.past.drop_losses import DropLosses
+from raftlog.past.levels import RELEASE_0_5, RELEASE_0_6
 from raftlog.sqlite.activity import Trial
 from raftlog.sqlite.authorizer import QUERY_WRITES
 from raftlog.sqlite.broken_references import BrokenReferences, broken_references, newly_broken
@@ -404,7 +405,7 @@ class ForeignKeys:
 
     @property
     def _has_modes(self) -> bool:
-        return self._activity.in_command and self._connection.agreed_level >= OBEYS_KEY_PRAGMAS
+        return self._activity.in_command and self._connection.agreed_level >= RELEASE_0_5
 
     @property
     def _guards_rows(self) -> bool:
@@ -421,7 +422,7 @@ class ForeignKeys:
             return None
         if (trial := self._activity.trial) is not None:
             return self._trial_drops.get(trial)
-        if self._drops is None and self._connection.agreed_level >= KEEPS_REBUILT_TABLES:
+        if self._drops is None and self._connection.agreed_level >= RELEASE_0_6:
             keeps_keys_on = self.mode == "on" or not self._is_declared
             self._drops = TableDrops(
                 self._connection,

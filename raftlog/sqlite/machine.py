@@ -19,14 +19,7 @@ from typing import Any, ClassVar
 
 import xxhash
 
-from raftlog.core.versions import (
-    COMMANDS_ARE_ATOMIC,
-    GUARDS_SQL_ROWS,
-    KEEPS_REBUILT_TABLES,
-    LEVEL,
-    OBEYS_KEY_PRAGMAS,
-    PROGRAM_FUNCTIONS,
-)
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, GUARDS_SQL_ROWS, LEVEL
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Event
 from raftlog.machine.leader_view import PATIENT_CALLER, LeaderView
@@ -39,7 +32,7 @@ from raftlog.machine.saving.database_file import DatabaseView, is_disk_full
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import AnswerBeside, Context, StateMachine
 from raftlog.machine.typed_machine import Machine, _declared_error, _state_hints, machine_methods
-from raftlog.sqlite.authorizer import SAME_ON_ALL_BUILDS_LEVEL
+from raftlog.past.levels import RELEASE_0_2, RELEASE_0_3, RELEASE_0_5, RELEASE_0_6
 from raftlog.sqlite.command_limits import MAX_GROWTH
 from raftlog.sqlite.database import Database
 from raftlog.sqlite.errors import NeedsThread, TooMuchTemporaryData
@@ -403,7 +396,7 @@ class SqlMachine(Machine):
         # Logs that began below level 12 all start from the state of the earliest rules that succeed. A class that
         # needs those rules must load at any level, because restoring its snapshot begins with this state too.
         self._database = self._open_database()
-        levels = [0, OBEYS_KEY_PRAGMAS, KEEPS_REBUILT_TABLES]
+        levels = [0, RELEASE_0_5, RELEASE_0_6]
         if self._feature_level >= GUARDS_SQL_ROWS:
             levels.insert(0, GUARDS_SQL_ROWS)
         for level in levels:
@@ -428,7 +421,7 @@ class SqlMachine(Machine):
         context, previous_functions = database.context, database.functions
         if self._functions_at(version):
             # The level of the last command may lag on some replicas, but every node that loads this class has it.
-            context.level = max(context.level, PROGRAM_FUNCTIONS)
+            context.level = max(context.level, RELEASE_0_3)
         if database.is_migrating:  # `migrate_in_transaction` has lifted the limits, and undoes a failure
             database.migrate(migrate, context, level=level)
             return
@@ -535,9 +528,7 @@ def _as_command(function: Callable[..., Any], *, is_hook: bool = False) -> Calla
                     lambda context: method(self, context, *args[1:], **kwargs), passed_context
                 )
             context = (
-                passed_context
-                if passed_context.level >= SAME_ON_ALL_BUILDS_LEVEL
-                else Context(level=passed_context.level)
+                passed_context if passed_context.level >= RELEASE_0_2 else Context(level=passed_context.level)
             )
             return self.db.command(lambda _: method(self, *args, **kwargs), context)
         except sqlite3.IntegrityError as error:

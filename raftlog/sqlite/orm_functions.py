@@ -14,7 +14,7 @@ from functools import cache, partial
 from typing import Any
 from uuid import UUID
 
-from raftlog.core.versions import DJANGO_6_FUNCTIONS, PROGRAM_FUNCTIONS, TRANSACTIONS
+from raftlog.past.levels import RELEASE_0_2, RELEASE_0_3
 from raftlog.sqlite.authorizer import StatementRules
 from raftlog.sqlite.datetime_functions import DATETIME_FUNCTIONS
 from raftlog.sqlite.errors import NoValue
@@ -33,9 +33,9 @@ class OrmFunctions:
 
     def set_level(self, level: int) -> None:
         """Register the SQL functions that a feature level has, and remove the functions of higher levels."""
-        self._set_django_5(level >= TRANSACTIONS)
-        self._set_django_6(level >= DJANGO_6_FUNCTIONS)
-        self._set_program_functions(level >= PROGRAM_FUNCTIONS)
+        self._set_django_5(level >= RELEASE_0_2)
+        self._set_django_6(level >= RELEASE_0_3)
+        self._set_program_functions(level >= RELEASE_0_3)
 
     def _set_program_functions(self, present: bool) -> None:
         if present == self._has_program_functions:

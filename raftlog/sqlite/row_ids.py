@@ -6,7 +6,8 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from raftlog.machine.saving.database_file import DISK_FAILURES
-from raftlog.sqlite.authorizer import SAME_ON_ALL_BUILDS_LEVEL, StatementRules
+from raftlog.past.levels import RELEASE_0_2
+from raftlog.sqlite.authorizer import StatementRules
 from raftlog.sqlite.sql_text import quoted
 
 MAX_ROWID = (1 << 63) - 1
@@ -45,7 +46,7 @@ class RowIds:
             last: the last rowid that SQLite reports.
             rows: the number of rows that the statement changed.
         """
-        if last <= _MAYBE_RANDOM_ROWID and self._rules.context.level < SAME_ON_ALL_BUILDS_LEVEL:
+        if last <= _MAYBE_RANDOM_ROWID and self._rules.context.level < RELEASE_0_2:
             return None
         if self._rules.was_authorized or sql not in self._known:
             self._remember_tables(run_anew, sql)

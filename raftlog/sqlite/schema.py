@@ -8,10 +8,7 @@ from contextlib import nullcontext, suppress
 from itertools import pairwise
 from typing import Final
 
-from raftlog.core.versions import (
-    DROPS_DATE_TRIGGERS,
-    TYPES_OF_RETURNING,
-)
+from raftlog.past.levels import RELEASE_0_3, RELEASE_0_5
 from raftlog.sqlite import sql_text
 from raftlog.sqlite.classifier import SqlStatement
 from raftlog.sqlite.connection import RuledConnection
@@ -115,7 +112,7 @@ class Schema:
     def column_types(self, select: str) -> list[str]:
         """Return the declared types of the columns of a SELECT or of a RETURNING clause."""
         if (
-            self._rules.context.level >= TYPES_OF_RETURNING
+            self._rules.context.level >= RELEASE_0_3
             and (statement := self._connection.classifier().of(select)).has_returning
             and (returned := sql_text.returned_columns(statement.tokens()))
         ):
@@ -190,7 +187,7 @@ class Schema:
         """Update the rowid columns and the date triggers after a statement changed tables or indexes."""
         self._record_rowid_columns(self._rules.changed_definitions)
         if self._has_date_index or self._connection.classifier().of(sql).calls(*DATE_FUNCTIONS):
-            self.create_date_triggers(fails_on_remains=self._connection.agreed_level < DROPS_DATE_TRIGGERS)
+            self.create_date_triggers(fails_on_remains=self._connection.agreed_level < RELEASE_0_5)
 
     def create_date_triggers(self, *, fails_on_remains: bool = False) -> None:
         """Create temporary triggers that reject rows whose index entries or generated columns use the current time.

@@ -14,9 +14,9 @@ from itertools import islice
 from typing import Any, Final, Protocol, Self, TypeVar
 
 from raftlog.core.ids import Micros
-from raftlog.core.versions import IGNORES_STATEMENT_CACHE, SETS_SQL_HEADER, SQL_TRANSACTION_OPTIONS
 from raftlog.machine.state_machine import Context
 from raftlog.past.drop_losses import DropLosses
+from raftlog.past.levels import RELEASE_0_3, RELEASE_0_5
 from raftlog.sqlite import sql_text
 from raftlog.sqlite.authorizer import STEPS_PER_CHECK
 from raftlog.sqlite.classifier import SqlStatement
@@ -123,7 +123,7 @@ class Cursor(sqlite3.Cursor):
             if (
                 isinstance(hidden, _BINDING_ERRORS)
                 and hidden.__traceback__ is None
-                and self._ruled_connection.agreed_level >= IGNORES_STATEMENT_CACHE
+                and self._ruled_connection.agreed_level >= RELEASE_0_5
             ):
                 raise hidden from None
             explained = self._ruled_connection.explained(error)
@@ -281,7 +281,7 @@ class Statements:
             else Cursor
         )
         marked = self._mark_statement(sql)
-        if self._connection.agreed_level < IGNORES_STATEMENT_CACHE:
+        if self._connection.agreed_level < RELEASE_0_5:
             cursor.executemany(marked, parameters)
         else:
             if self._connection.classifier().of(sql).verb in _MIGRATION_VERBS:
@@ -320,7 +320,7 @@ class Statements:
         self._foreign_keys.statement_mode = key_mode
         try:
             self._rules.context = Context(log_time=time, index=seed, ordinal=number, level=context.level)
-            self._pragmas = pragmas if context.level >= SQL_TRANSACTION_OPTIONS else ()
+            self._pragmas = pragmas if context.level >= RELEASE_0_3 else ()
             yield
         finally:
             self._rules.context, self._pragmas = context, ()
@@ -336,7 +336,7 @@ class Statements:
         return (
             statement.verb == "pragma"
             and statement.words in _READS_APPLICATION_ID
-            and self._rules.context.level >= SETS_SQL_HEADER
+            and self._rules.context.level >= RELEASE_0_3
         )
 
     def _cursor(self, kind: type[Cursor] = Cursor) -> Cursor:
@@ -387,7 +387,7 @@ class Statements:
 
         SQLite notices only while it runs a cached statement that the schema no longer fits the statement.
         """
-        if self._connection.agreed_level >= IGNORES_STATEMENT_CACHE:
+        if self._connection.agreed_level >= RELEASE_0_5:
             with suppress(sqlite3.ProgrammingError):  # `executemany` prepares a SELECT, and then rejects it
                 self._cursor().executemany(self._connection.uncached(sql), ())
 

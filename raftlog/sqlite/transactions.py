@@ -9,9 +9,9 @@ from random import Random
 from typing import Final, NamedTuple, TypeVar
 
 from raftlog.core.ids import Micros
-from raftlog.core.versions import RELOADS_VIEWS
 from raftlog.machine.applying.faults import CallInterrupted
 from raftlog.machine.state_machine import Context
+from raftlog.past.levels import RELEASE_0_4
 from raftlog.sqlite.authorizer import STEPS_PER_CHECK, UNREAD_TIME
 from raftlog.sqlite.command_limits import UNLIMITED_PAGES
 from raftlog.sqlite.connection import RuledConnection
@@ -92,7 +92,7 @@ class Transactions:
         if context.level != self._connection.level:
             self.commit()
             self._statements.set_level(context.level)
-            if context.level >= RELOADS_VIEWS:  # earlier commands may have changed views
+            if context.level >= RELEASE_0_4:  # earlier commands may have changed views
                 self._connection.execute_anew("pragma writable_schema = reset")
             self.prepare_for_commands()
         self._activity.in_command = True

@@ -6,10 +6,8 @@ With dry runs, a node returns results for the statements of a transaction that i
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from raftlog.core.versions import (
-    SQL_TRANSACTION_OPTIONS,
-)
 from raftlog.machine.state_machine import Context
+from raftlog.past.levels import RELEASE_0_3
 from raftlog.sqlite.activity import Trial
 from raftlog.sqlite.connection import RuledConnection
 from raftlog.sqlite.deferred_keys import DeferredKeyProbe
@@ -46,7 +44,7 @@ class Trials:
         self._key_probe.set_installed(
             self._connection.raw,
             self._connection.execute_own,
-            installed=self._connection.level >= SQL_TRANSACTION_OPTIONS,
+            installed=self._connection.level >= RELEASE_0_3,
         )
 
     def begin(self, context: Context, *, foreign_keys: bool = True) -> Trial:

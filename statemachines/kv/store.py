@@ -11,6 +11,7 @@ from sortedcontainers import SortedList
 
 from raftlog import ANY_SHARD, Context, Machine, Method, NotDivisible, Owns, Undo, command, query
 from raftlog.extend import LogClock, QuotaUsage
+from raftlog.past.levels import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5
 from statemachines.conversions import LogTime, Milliseconds, converting
 from statemachines.kv import arguments
 from statemachines.kv.events import BulkDeleted, Changed
@@ -568,7 +569,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         Example:
             await client.call(KeyValue.keep_history, HistoryLimits(versions=100_000))
         """
-        _require_level(context, _HISTORY_LEVEL)
+        _require_level(context, RELEASE_0_4)
         if limits is None:
             self.__history = None
         elif self.__history is None:
@@ -650,7 +651,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     @command(errors=(*_PAST_ERRORS, TooLarge, QuotaExceeded, Unsupported), shard_by="key")
     def roll_back_key(self, context: Context, key: str, to: Moment) -> RolledBack:
         """Roll back one key as `roll_back_keys` does, but no longer key that starts with the same text."""
-        _require_level(context, _ONE_KEY_ROLLBACK_LEVEL)
+        _require_level(context, RELEASE_0_5)
         past = self.__past()
         differences = list(filter(None, [past.difference(key, past.resolve(to), past.version)]))
         self.__run(context, operations := _undoing(differences))
@@ -725,7 +726,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         store's commands. The key's name stays until its changes expire, and the store keeps a hash of it, which
         counts 120 bytes. An erasure also works without a history, for subscriptions from an old position.
         """
-        _require_level(context, _HISTORY_LEVEL)
+        _require_level(context, RELEASE_0_4)
         current = self._items.get(key)
         count = 0 if self.__history is None else self.__history.erase(key, current)
         if not count and current is None and _digest(key) not in self.__erased:
@@ -748,7 +749,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         command needs the role `write` for the whole store. A subclass has no quota by default: before you set one,
         declare `QuotaExceeded` in its commands that write.
         """
-        _require_level(context, _HISTORY_LEVEL)
+        _require_level(context, RELEASE_0_4)
         if type(self) is not KeyValue:  # a subclass may have changed `_items` directly
             self.__count_bytes()
         self.__quota = Quota(size, is_default=False)
@@ -999,7 +1000,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
                 try:
                     results.append(Written(write(context, key, operation.value)))
                 except Exception:  # a subclass's `_write` may raise after it has stored the value
-                    if context.level >= _KEPT_EXPIRY_LEVEL and self._items.get(key, old) is not old:
+                    if context.level >= RELEASE_0_5 and self._items.get(key, old) is not old:
                         self.__set_expiry(context, operation)
                     raise
                 self.__set_expiry(context, operation)
@@ -1034,7 +1035,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     def __validate(self, context: Context, operations: Sequence[Operation]) -> int:
         """Raise the error that any of the operations would run into, and return the bytes that their events need."""
-        if context.level < _LEVEL:
+        if context.level < RELEASE_0_3:
             _require_level(context)
         event_bytes, timer_bytes, needs_dry_run, has_bulk = 0, 0, False, False
         for operation in operations:
@@ -1144,7 +1145,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         return None if quota is None or (quota.is_default and type(self) is not KeyValue) else quota.size
 
     def __adopt_default_quota(self, context: Context) -> None:
-        if not self._version and self.__quota is None and context.level >= _HISTORY_LEVEL:
+        if not self._version and self.__quota is None and context.level >= RELEASE_0_4:
             self.__quota = _DEFAULT_QUOTA
 
     def __require_room(self, context: Context, growth: int) -> None:
@@ -1348,7 +1349,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             return self._write(context, key, value)
         except Exception:
             # A subclass's `_write` has rejected the value, so the old value keeps its own expiry.
-            if context.level >= _KEPT_EXPIRY_LEVEL and self._items.get(key) is old:
+            if context.level >= RELEASE_0_5 and self._items.get(key) is old:
                 self._cancel_expiry(context, key)
                 if old is not None and expiry is not None:
                     self.__expire_at(context, key, expiry)
@@ -1431,18 +1432,10 @@ for _member in vars(KeyValue).values():
     if isinstance(_member, Method):
         _member.__module__ = KeyValue.__module__
 
-_LEVEL = 7
-"""The first feature level with transactions, leases and bulk deletion."""
-_HISTORY_LEVEL = 9
-"""The first feature level with past versions and quotas."""
 _DISK_LIMIT_LEVEL = 12
 """The first level at which scarce disk space lowers the quota."""
 _DISK_COPIES = 3
 """A snapshot, the next snapshot, and an older snapshot that a backup or a peer is still reading."""
-_ONE_KEY_ROLLBACK_LEVEL = 10
-"""The first level with `roll_back_key`."""
-_KEPT_EXPIRY_LEVEL = 10
-"""The first feature level at which a value keeps its expiry if a subclass's `_write` raises."""
 _CONDITIONAL_EXPIRY_LEVEL = 12
 """The first feature level at which a conditional write keeps the key's TTL, lease or session."""
 _PREVIEW_LEVEL = 12
@@ -1486,7 +1479,7 @@ def _check_key(key: str) -> None:
         raise KeyTooLong(size, MAX_KEY)
 
 
-def _require_level(context: Context, level: int = _LEVEL) -> None:
+def _require_level(context: Context, level: int = RELEASE_0_3) -> None:
     if context.level < level:
         raise Unsupported(
             f"this command needs feature level {level}, and the cluster is at {context.level}: upgrade all its members"

@@ -11,6 +11,7 @@ from typing import cast
 import msgspec
 
 from raftlog import Context, Database, MachineError, Result, SqlMachine, command, query
+from raftlog.past.levels import RELEASE_0_5
 from statemachines.sql.change_recorder import (
     ChangeRecorder,
     add_triggers,
@@ -33,7 +34,6 @@ from statemachines.sql.subscribers import (
     subscribers,
 )
 from statemachines.sql.values import MOST_BYTES, Value, from_sqlite, row_bytes
-from statemachines.sql.write_graph import EXACT_CAPTURE_LEVEL
 
 _FIND_TABLE = """
     select 1 from sqlite_schema where lower(name) = ? and type = 'table' and sql not like 'create virtual%'
@@ -128,7 +128,7 @@ class FollowedTables(SqlMachine):
 
     def apply(self, command: bytes, context: Context) -> Result:
         """Apply a command, then enforce the limit on retained changes and wake the waiting subscribers."""
-        if context.level >= EXACT_CAPTURE_LEVEL and context.level != self._recorder.current_triggers_level:
+        if context.level >= RELEASE_0_5 and context.level != self._recorder.current_triggers_level:
             self._upgrade_triggers(context)
         result = super().apply(command, context)
         if self.db.is_recorded:

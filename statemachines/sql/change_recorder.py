@@ -10,6 +10,7 @@ from contextlib import contextmanager, nullcontext
 
 from raftlog import Database
 from raftlog.extend import AnswerLater, SqlStatement
+from raftlog.past.levels import RELEASE_0_5, RELEASE_0_6
 from statemachines.sql.links.columns import unique_keys
 from statemachines.sql.links.replaced_tables import note_removal
 from statemachines.sql.links.sources import add_source_triggers, recorded_sources, request_snapshot
@@ -26,21 +27,11 @@ from statemachines.sql.subscribers import (
 )
 from statemachines.sql.transaction_steps import GUARDED_ROWS_LEVEL
 from statemachines.sql.values import quoted
-from statemachines.sql.write_graph import (
-    EXACT_CAPTURE_LEVEL,
-    MARKS_GAPS_LEVEL,
-    BlindSpots,
-    WriteGraph,
-    is_capture_exact,
-)
+from statemachines.sql.write_graph import BlindSpots, WriteGraph, is_capture_exact
 
 _MAX_COLUMNS = 990
 """The column limit of a followed table. A change stores each column twice, and SQLite allows 2,000 columns."""
 _OWN_TRIGGERS = "from sqlite_schema where type = 'trigger' and name like 'raftlog~_changes~_%' escape '~'"
-_UNIQUE_SNAPSHOT_LEVEL = 11
-"""The feature level from which a new unique index starts a new snapshot of its table's sources."""
-_SPARES_OTHER_TABLES_LEVEL = 11
-"""The feature level from which `or replace` behaves as in SQLite, unless it can reach a recorded table."""
 WAIT_SECONDS = 5.0
 """How long a subscriber's long poll waits for a change before it returns an empty page."""
 
@@ -71,7 +62,7 @@ class ChangeRecorder:
         if self._is_paused:
             return work()
         is_exact = is_capture_exact(db)
-        statement = db.classify(sql, level=EXACT_CAPTURE_LEVEL if is_exact else None)
+        statement = db.classify(sql, level=RELEASE_0_5 if is_exact else None)
         if is_exact and not self._is_inspected:
             self._inspect(db)
         elif not is_exact:
@@ -136,14 +127,14 @@ class ChangeRecorder:
         with self.paused():
             with db.part():
                 note_removal(db, sql)
-                statement = db.classify(sql, level=EXACT_CAPTURE_LEVEL)
+                statement = db.classify(sql, level=RELEASE_0_5)
                 if is_capture_exact(db) and statement.words[:2] == ("drop", "table"):
                     # The drop's foreign key actions change other tables, whose triggers must record that.
                     remove_triggers(db, statement.table)
                     work()
                     remove_triggers(db)
                     add_triggers(db)
-                elif db.agreed_level >= _UNIQUE_SNAPSHOT_LEVEL and statement.words[:2] == (
+                elif db.agreed_level >= RELEASE_0_6 and statement.words[:2] == (
                     "create",
                     "unique",
                 ):
@@ -179,7 +170,7 @@ class ChangeRecorder:
 
         Each affected source starts a new snapshot, and subscribers get a `GAP`.
         """
-        marks_gaps = db.agreed_level >= MARKS_GAPS_LEVEL
+        marks_gaps = db.agreed_level >= RELEASE_0_6
         is_raised = code == sqlite3.SQLITE_CONSTRAINT_TRIGGER
         if not (is_raised or (marks_gaps and code == sqlite3.SQLITE_CONSTRAINT_FOREIGNKEY)):
             return
@@ -205,7 +196,7 @@ class ChangeRecorder:
 
 def _may_write_recorded_table(db: Database, table: str) -> bool:
     """Return False if a write to `table` reaches no recorded table, directly or through triggers."""
-    if db.agreed_level < _SPARES_OTHER_TABLES_LEVEL or not table:
+    if db.agreed_level < RELEASE_0_6 or not table:
         return True
 
     def tables(triggers: str) -> set[str]:

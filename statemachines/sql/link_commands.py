@@ -10,6 +10,7 @@ from typing import cast
 import msgspec
 
 from raftlog import Context, Database, Result, command, query
+from raftlog.past.levels import RELEASE_0_3
 from statemachines.sql.cdc import ChangesPage, FollowedTables, read_page
 from statemachines.sql.change_recorder import blind_spots, reject_hidden_replacements
 from statemachines.sql.errors import SqlError
@@ -42,8 +43,6 @@ from statemachines.sql.values import MOST_BYTES, Blob, Value
 UNAVAILABLE = "__debezium_unavailable_value"
 """Debezium's placeholder for a value that is too long for a record."""
 _MAX_VALUE_BYTES = 1 << 20
-_OWN_TRIGGERS_LEVEL = 7
-"""The feature level from which a command for one source leaves the triggers of other sources alone."""
 _CHANGED_SOURCES = """
     select name from raftlog_layouts where id in (select layout from raftlog_changes where position > ?) order by id
 """
@@ -233,9 +232,7 @@ class LinkedTables(FollowedTables):
         """Replace the triggers that a source has for a layout. Renewing those of all sources takes quadratic time."""
         db, source = self.db, sources.find_source(self.db, id)
         # A subscriber's triggers must stay newer than a source's, as `add_triggers` creates them.
-        if db.level < _OWN_TRIGGERS_LEVEL or (
-            source is not None and source.name.lower() in followed_tables(db)
-        ):
+        if db.level < RELEASE_0_3 or (source is not None and source.name.lower() in followed_tables(db)):
             self._renew_triggers()
             return
         sources.remove_source_triggers(db, layout)

@@ -21,6 +21,7 @@ import xxhash
 
 from raftlog import Context, Database, Kind, Machine, NotReplicable, Result, command, query
 from raftlog.extend import AnswerBeside, LeaderView
+from raftlog.past.levels import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5
 from statemachines.sql.cdc import FollowedTables
 from statemachines.sql.errors import Locked, NotLeading, Outdated, SqlError, StepsNeeded, Writes
 from statemachines.sql.link_commands import LinkedTables
@@ -28,7 +29,6 @@ from statemachines.sql.open_transactions import OpenTransactions
 from statemachines.sql.subscribers import INTERNAL_TABLES
 from statemachines.sql.transaction_steps import (
     GUARDED_ROWS_LEVEL,
-    KEY_MODES_LEVEL,
     Step,
     StepAnswer,
     StepOptions,
@@ -61,17 +61,6 @@ _CONTROL_STATEMENT = re.compile(r"(?:begin|commit|end|pragma)\b", re.IGNORECASE)
 """Matches the transaction control statements and pragmas that `Sql._load_tables_first` skips."""
 _MAX_EXPLAINED = 5
 """The maximum number of statements of a slow command whose query plans are reported."""
-_TRANSACTIONS_LEVEL = 5
-"""The feature level that introduces interactive transactions and change data capture."""
-_ONCE_LEVEL = 9
-"""The feature level from which nodes recognize an interactive transaction that they have applied, and try writes."""
-_IN_ORDER_LEVEL = 4
-"""The feature level from which scripts run in order, and rebuilding a table keeps the rows that refer to it."""
-_DROP_CASCADES_LEVEL = 7
-"""The feature level from which `drop table` runs foreign key actions, as in SQLite.
-
-From `_IN_ORDER_LEVEL` up to this level, dropping a referenced table fails. Old logs may contain such commands.
-"""
 
 
 class _CallName(msgspec.Struct, array_like=True):
@@ -185,7 +174,7 @@ class Sql(LinkedTables):
 
         Foreign keys are checked at the end. With `replace`, no foreign key actions run.
         """
-        if self.db.level < _IN_ORDER_LEVEL:
+        if self.db.level < RELEASE_0_2:
             return self._load_tables_first(script, replace=replace)
         number = 1
         try:
@@ -355,7 +344,7 @@ class Sql(LinkedTables):
         FollowedTables.confirm,
         FollowedTables.unfollow,
     )
-    """The commands that exist only from `_TRANSACTIONS_LEVEL` on."""
+    """The commands that exist only from `RELEASE_0_2` on."""
 
     @property
     def _open_transactions(self) -> OpenTransactions:
@@ -386,14 +375,14 @@ class Sql(LinkedTables):
 
     def apply(self, command: bytes, context: Context) -> Result:
         """Apply a command, or reject it as unknown if the cluster's feature level does not have it yet."""
-        if context.level < _TRANSACTIONS_LEVEL and self.method_in(command) in self._GATED_COMMANDS:
+        if context.level < RELEASE_0_2 and self.method_in(command) in self._GATED_COMMANDS:
             return super().apply(b"", context)  # fail exactly as a node of an older release does
         if not isinstance(commit := decode_call(command), Commit):
             return super().apply(command, context)
-        if commit.transaction.purpose == "fail" and context.level >= _ONCE_LEVEL:
+        if commit.transaction.purpose == "fail" and context.level >= RELEASE_0_4:
             return _commit_error("".join(step.sql for step in commit.steps), statement=0)
         # This is not part of `transact`, which runs again whenever SQLite has rolled back earlier commands.
-        is_remembered = context.level >= _ONCE_LEVEL and commit.is_interactive
+        is_remembered = context.level >= RELEASE_0_4 and commit.is_interactive
         result = (
             self._apply_once(commit, command, context) if is_remembered else super().apply(command, context)
         )
@@ -484,7 +473,7 @@ class Sql(LinkedTables):
 
     def _allow_cascade(self, statements: Iterable[str]) -> bool:
         """Call `Database.allow_cascade` if the feature level permits it, and otherwise return False."""
-        return self.db.level >= _DROP_CASCADES_LEVEL and self.db.allow_cascade(statements)
+        return self.db.level >= RELEASE_0_3 and self.db.allow_cascade(statements)
 
     def _prepare_cascading_load(self, script: str) -> None:
         """Handle foreign keys for `load` as below `GUARDED_ROWS_LEVEL`, where only a drop has run actions."""
@@ -496,7 +485,7 @@ class Sql(LinkedTables):
 
     def _drops_with_keys_on(self, script: str) -> bool:
         """Apply a script's pragmas, and return whether it may drop a referenced table with foreign keys on."""
-        if self.db.level < KEY_MODES_LEVEL:
+        if self.db.level < RELEASE_0_5:
             return False
         steps, named = self.db.script(script, sets_header=True), set[str]()
         for _, sql in steps if self.db.key_mode == "on" else ():
@@ -508,7 +497,7 @@ class Sql(LinkedTables):
         return False
 
     def _load_tables_first(self, script: str, *, replace: bool) -> Rows:
-        """Run `load` as it worked below `_IN_ORDER_LEVEL`, with a dump's `create table` statements first.
+        """Run `load` as it worked below `RELEASE_0_2`, with a dump's `create table` statements first.
 
         Old logs may contain such commands, and must replay identically.
         """
@@ -532,7 +521,7 @@ class Sql(LinkedTables):
         """Apply the statements' foreign key pragmas up front, because SQLite ignores them in a transaction."""
         if (
             any(_ABOUT_FOREIGN_KEYS.search(statement.sql) for statement in statements)
-            and self.db.level >= _IN_ORDER_LEVEL
+            and self.db.level >= RELEASE_0_2
         ):
             try:
                 texts = [text for statement in statements for text in self.db.statements(statement.sql)]

@@ -11,7 +11,7 @@ from typing import NamedTuple
 import msgspec
 
 from raftlog import Database
-from statemachines.sql.write_graph import TRACKS_ROWS_LEVEL
+from raftlog.past.levels import RELEASE_0_5, RELEASE_0_6
 
 LATEST_TABLE = "raftlog_changes_latest"
 INTERNAL_TABLES = (
@@ -31,8 +31,6 @@ MAX_CHANGES = 50_000_000
 """The maximum number of retained changes. Beyond it, the slowest subscriber is marked as lost."""
 MAX_SCAN = 100_000
 """The maximum number of changes that one request scans or deletes."""
-_CLEARS_LAST_LEVEL = 10
-"""The feature level from which the last change loses its values once all subscribers have confirmed it."""
 
 
 class Subscriber(NamedTuple):
@@ -127,7 +125,7 @@ def remove_unneeded(db: Database) -> None:
                     "update raftlog_subscribers set position = ? where name = ?", (position, subscriber.name)
                 )
             floor = min(floor, position)
-    has_latest = db.level >= TRACKS_ROWS_LEVEL and has_table(db, LATEST_TABLE)
+    has_latest = db.level >= RELEASE_0_6 and has_table(db, LATEST_TABLE)
     if not followed_tables(db):
         # No subscriber is left. Recreating the table deletes all changes at once.
         db.execute("drop table raftlog_changes")
@@ -142,7 +140,7 @@ def remove_unneeded(db: Database) -> None:
         )
         if has_latest:
             db.execute(f"delete from {LATEST_TABLE} where position <= ?", (min(floor, first + MAX_SCAN),))
-        if floor == last and db.level >= _CLEARS_LAST_LEVEL:
+        if floor == last and db.level >= RELEASE_0_5:
             # That change may be the deletion of a row that must leave no trace in snapshots.
             values = "".join(f", c{at} = null" for at in range(_value_columns(db)))
             db.execute(f"update raftlog_changes set layout = 0, kind = 0{values} where position = ?", (last,))

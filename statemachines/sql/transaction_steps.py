@@ -17,14 +17,9 @@ import xxhash
 
 from raftlog import Database, NotReplicable
 from raftlog.extend import SqlStatement
+from raftlog.past.levels import RELEASE_0_3, RELEASE_0_4
 from statemachines.sql.values import MOST_BYTES, Value, from_sqlite, quoted, row_bytes, to_sqlite
 
-_OPTIONS_LEVEL = 7
-"""The feature level from which a transaction has its own pragmas."""
-_ORDERED_LEVEL = 9
-"""The feature level from which digests cover the order of rows, and the pages of a result share their random values."""
-KEY_MODES_LEVEL: Final = 10
-"""The feature level from which `drop table` obeys `pragma foreign_keys`."""
 GUARDED_ROWS_LEVEL: Final = 12
 """The feature level from which `replace` and drops run no foreign key actions that the program has not asked for."""
 CHANGE_VERBS: Final = ("insert", "update", "delete", "replace")
@@ -185,7 +180,7 @@ def _cause_of(failure: Failure) -> str:
 
 
 def digest_of(answer: StepAnswer) -> int:
-    """Hash a result as below `_ORDERED_LEVEL`, without the order of its rows. Old logs contain this digest."""
+    """Hash a result as below `RELEASE_0_4`, without the order of its rows. Old logs contain this digest."""
     failure = answer.failure and (answer.failure.kind, answer.failure.code)
     rows = sum(xxhash.xxh3_64_intdigest(msgspec.msgpack.encode(row)) for row in answer.rows) % (1 << 64)
     seen = len(answer.rows), rows, answer.changes, answer.last_id, failure
@@ -196,7 +191,7 @@ class StepRunner:
     """Runs the statements of one transaction in order, inside a command, a dry run or a query."""
 
     def __init__(
-        self, db: Database, transaction: Transaction, *, reads: bool = False, level: int = _ORDERED_LEVEL
+        self, db: Database, transaction: Transaction, *, reads: bool = False, level: int = RELEASE_0_4
     ) -> None:
         """Create a runner for a feature `level`. With `reads`, it runs inside queries and rejects writes."""
         self._level: Final = level
@@ -224,7 +219,7 @@ class StepRunner:
         if not number and self._transaction.limit_factor > 1 and not self._reads:
             self._db.raise_limits(self._transaction.limit_factor)
         # A step that first ran at a lower level keeps that level's rules.
-        is_ordered = self._level >= _ORDERED_LEVEL and (step.digest is None or step.digest < 0)
+        is_ordered = self._level >= RELEASE_0_4 and (step.digest is None or step.digest < 0)
         # Each page runs the whole statement again, so all pages need the same random values.
         ordinal = self._first_pages.get(step.sql, number) if step.skip and is_ordered else number
         # Time and random values come from the client, so that the commit reproduces the dry run.
@@ -252,7 +247,7 @@ class StepRunner:
         return None
 
     def _run(self, step: Step, is_ordered: bool) -> StepAnswer:
-        statement = self._db.classify(step.sql, level=self._level if is_ordered else _ORDERED_LEVEL - 1)
+        statement = self._db.classify(step.sql, level=self._level if is_ordered else RELEASE_0_4 - 1)
         if statement.savepoint is not None:
             savepoint = Savepoint(*statement.savepoint)
             self._savepoints.apply(savepoint)
@@ -264,7 +259,7 @@ class StepRunner:
             if not self._reads:
                 self._db.defer_foreign_keys()
             return StepAnswer(None, [], -1, 0)
-        if statement.verb == "pragma" and self._db.level >= _OPTIONS_LEVEL:
+        if statement.verb == "pragma" and self._db.level >= RELEASE_0_3:
             name, value = statement.pragma
             if value and name in Database.TRANSACTION_PRAGMAS:
                 self._pragmas = with_pragma(self._pragmas, name, value)

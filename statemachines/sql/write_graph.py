@@ -11,13 +11,8 @@ from typing import NamedTuple
 import msgspec
 
 from raftlog import Database
+from raftlog.past.levels import RELEASE_0_5, RELEASE_0_6
 
-EXACT_CAPTURE_LEVEL = 10
-"""The feature level from which the recorded changes always add up to a table's rows."""
-MARKS_GAPS_LEVEL = 11
-"""The feature level from which subscribers learn that `raise(fail)` may have hidden a change."""
-TRACKS_ROWS_LEVEL = 11
-"""The feature level from which a recorded change includes what `before` triggers did to its row."""
 _SCHEMA = """
     select cast(json_group_array(json_array(kind, name, detail)) as blob) from (
         select 'trigger' as kind, tbl_name as name, sql as detail from sqlite_schema
@@ -45,7 +40,7 @@ class BlindSpots(NamedTuple):
 
 def is_capture_exact(db: Database) -> bool:
     """Return whether the blind spots are covered in the current command or migration."""
-    return db.agreed_level >= EXACT_CAPTURE_LEVEL
+    return db.agreed_level >= RELEASE_0_5
 
 
 class WriteGraph:
@@ -68,7 +63,7 @@ class WriteGraph:
             if kind == "table":
                 self._writing_early.add(table)
                 continue
-            trigger = db.classify(detail, level=EXACT_CAPTURE_LEVEL)
+            trigger = db.classify(detail, level=RELEASE_0_5)
             words = [trigger.unquoted(token).lower() for token in trigger.tokens()]
             self._triggers[table].update(_written(words))
             # The timing follows `create trigger NAME`. Search only the body, because `update` is also an event.
@@ -85,7 +80,7 @@ class WriteGraph:
         written_early = _closure(self._before_triggers.get(table, ()), self._actions, self._triggers)
         return BlindSpots(
             is_reentrant=table in self._reached_by_actions(table),
-            has_stale_old=level >= TRACKS_ROWS_LEVEL and table in written_early,
+            has_stale_old=level >= RELEASE_0_6 and table in written_early,
         )
 
     def interruptible(self, table: str) -> set[str]:

@@ -118,7 +118,7 @@ class Group(msgspec.Struct, array_like=True):
     ) -> Code:
         """Add a member, or let it join again.
 
-        `first` marks a newly assigned member id. `legacy` selects the behavior below `KAFKA_DEFAULTS_LEVEL`, where a
+        `first` marks a newly assigned member id. `legacy` selects the behavior below `RELEASE_0_3`, where a
         restarted static member starts a rebalance unless its metadata has the same bytes as before.
         `partition_count` returns the number of partitions of a topic, or 0 if the topic does not exist.
         """

@@ -22,6 +22,7 @@ from collections.abc import Mapping
 import msgspec
 
 from raftlog import Context
+from raftlog.past.levels import RELEASE_0_3
 from statemachines.topics.batch import check_batch
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.settings import SPREAD
@@ -30,8 +31,6 @@ from statemachines.topics.topic import Topic
 KEEP_MS = 3_600_000
 """The default time for which a database retains the changes that a link has already delivered."""
 MAX_LINKS = 256
-_SCHEMAS_LEVEL = 7
-"""The feature level from which on links have the option `schemas`."""
 _MAX_MARKS = 32
 _NAME = re.compile(r"[^\x00-\x20\x7f-\x9f]{1,600}")
 
@@ -221,7 +220,7 @@ Link = TableLink | EventsLink | FillLink
 
 def as_stored(link: Link, level: int) -> Link:
     """Return a link in its stored form, with `schemas` unset unless it is on, so stored digests stay valid."""
-    if isinstance(link, FillLink) or (link.schemas is True and level >= _SCHEMAS_LEVEL):
+    if isinstance(link, FillLink) or (link.schemas is True and level >= RELEASE_0_3):
         return link
     return msgspec.structs.replace(link, schemas=msgspec.UNSET)
 

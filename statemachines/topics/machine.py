@@ -17,6 +17,7 @@ import msgspec
 
 from raftlog import Context, Machine, SharedFile, command, query
 from raftlog.extend import AttachedMatch, CheckpointAt, LogClock
+from raftlog.past.levels import RELEASE_0_3, RELEASE_0_5, RELEASE_0_6
 from statemachines.conversions import Timestamp
 from statemachines.topics import snapshot
 from statemachines.topics.append_buffer import RecordFolder
@@ -47,11 +48,9 @@ from statemachines.topics.outboxes import (
     offset_subject,
 )
 from statemachines.topics.partition import Partition
-from statemachines.topics.producers import PROVES_DUPLICATES_LEVEL, DeletedNames
+from statemachines.topics.producers import DeletedNames
 from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.settings import (
-    EARLY_SPREAD_OPTION_LEVEL,
-    KAFKA_DEFAULTS_LEVEL,
     SPREAD,
     require_version_2,
     split_spread_option,
@@ -74,7 +73,6 @@ MAX_PARTITIONS = 10_000
 _MAX_METADATA_LENGTH = 4096
 _MAX_APPLIED = 2**63 - 1
 """The highest number at which an outbox may begin. Its later numbers must fit a snapshot's 64 bits."""
-_LIMITS_APPLIED_LEVEL = 11
 _NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 _GROUP_RETENTION_MICROS = 7 * 24 * 3600 * 1_000_000
 """How long the offsets of an empty consumer group are retained, in microseconds."""
@@ -252,7 +250,7 @@ class Topics(Machine):
         for group in self._groups.values():
             group.offsets.pop(name, None)
         self._transactions.drop_topic(name)
-        if self._store.level >= PROVES_DUPLICATES_LEVEL:
+        if self._store.level >= RELEASE_0_5:
             self._deleted_names = self._deleted_names or DeletedNames(self._deleted)
             self._deleted_names.add(name, self._deleted)
         if self._active_version >= 3:
@@ -592,7 +590,7 @@ class Topics(Machine):
             raise TopicsError(
                 Code.INVALID_REQUEST, "record groups are numbered from 1, and need version 3 of Topics"
             )
-        if applied > _MAX_APPLIED and context.level >= _LIMITS_APPLIED_LEVEL:
+        if applied > _MAX_APPLIED and context.level >= RELEASE_0_6:
             raise TopicsError(Code.INVALID_REQUEST, f"no record group has applied instruction {applied}")
         if log not in self._outboxes.by_log and self._outboxes.checkpoint.entry == context.index > 0:
             # The snapshot after this entry must name only record groups that take part in the checkpoint.
@@ -736,7 +734,7 @@ class Topics(Machine):
         return self._use_group(group, context).join(
             member,
             first=first,
-            legacy=context.level < KAFKA_DEFAULTS_LEVEL,
+            legacy=context.level < RELEASE_0_3,
             partition_count=self._partition_count,
         )
 
@@ -1004,7 +1002,7 @@ class Topics(Machine):
     def _spread_option(self, settings: dict[str, str]) -> tuple[bool, dict[str, str]]:
         if self._outboxes.by_log:
             return split_spread_option(settings)
-        if SPREAD not in settings or self._store.level < EARLY_SPREAD_OPTION_LEVEL:
+        if SPREAD not in settings or self._store.level < RELEASE_0_5:
             return False, settings
         is_spread, settings = split_spread_option(settings)
         if is_spread:

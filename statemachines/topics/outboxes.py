@@ -27,8 +27,6 @@ from statemachines.topics.topic import Topic
 
 MAX_PENDING = 100_000
 """The length of an outbox from which new work for its record group is rejected. Markers and deletions always fit."""
-OFFSET_SUBJECTS_LEVEL = 10
-"""The feature level from which a marker delays only its transaction's offsets, instead of all offsets of the group."""
 _DELIVERY_BYTES = 256 << 10
 _number = attrgetter("number")
 
@@ -254,7 +252,7 @@ def transaction_subject(id: str) -> str:
 
 
 def group_subject(group: str) -> str:
-    """Return the subject of the markers of transactions that committed offsets below `OFFSET_SUBJECTS_LEVEL`."""
+    """Return the subject of the markers of transactions that committed offsets below `RELEASE_0_5`."""
     return f"group:{group}"
 
 

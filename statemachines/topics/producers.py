@@ -15,11 +15,9 @@ from typing import NoReturn
 
 import msgspec
 
+from raftlog.past.levels import RELEASE_0_5
 from statemachines.topics.batch import Batch
 from statemachines.topics.errors import Code, TopicsError
-
-PROVES_DUPLICATES_LEVEL = 10
-"""The feature level from which a batch is called a duplicate only if the partition is known to have appended it."""
 
 _DUPLICATE_WINDOW = 5
 """The number of recent batches per producer whose offsets are remembered: Kafka's in-flight limit."""
@@ -69,7 +67,7 @@ class Producer(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_legacy(self) -> bool:
-        """Whether the state is from below `PROVES_DUPLICATES_LEVEL`, and so has only `epoch` and `sent`."""
+        """Whether the state is from below `RELEASE_0_5`, and so has only `epoch` and `sent`."""
         return not self.appended and not self.offers
 
 
@@ -93,7 +91,7 @@ class Producers:
         Raises:
             TopicsError: the batch must not be appended. The module's docstring explains the codes.
         """
-        if level >= PROVES_DUPLICATES_LEVEL:
+        if level >= RELEASE_0_5:
             self._upgrade(log_time)
         known = self.by_id.get(batch.producer)
         if known is not None and batch.epoch < known.epoch:
@@ -110,11 +108,11 @@ class Producers:
             if (known is not None and known.sent) or batch.producer > self.known_after:
                 raise _out_of_order(batch, 0)
             # The producer may have been evicted, or have written to a deleted topic of this name.
-            if level >= PROVES_DUPLICATES_LEVEL:
+            if level >= RELEASE_0_5:
                 self._require_retry(batch, producer.offers, log_time)
 
         sent = (*producer.sent[1 - _DUPLICATE_WINDOW :], Sent(first, last, offset))
-        if level >= PROVES_DUPLICATES_LEVEL:
+        if level >= RELEASE_0_5:
             appended = min(producer.appended + batch.records, _MAX_BEHIND)
             self._track(batch.producer, Producer(batch.epoch, sent, appended, log_time))
         else:
@@ -188,14 +186,14 @@ class DeletedNames(msgspec.Struct, array_like=True):
 
 
 def are_legacy(producers: dict[int, Producer]) -> bool:
-    """Return whether a partition has producers, and their state is from below `PROVES_DUPLICATES_LEVEL`."""
+    """Return whether a partition has producers, and their state is from below `RELEASE_0_5`."""
     return bool(producers) and next(reversed(producers.values())).is_legacy
 
 
 def _reject(batch: Batch, producer: Producer, level: int) -> NoReturn:
     """Raise the error for a batch that is neither due nor among the producer's recent batches."""
     behind = (producer.due - batch.sequence) % _SEQUENCE_RANGE
-    if level < PROVES_DUPLICATES_LEVEL:
+    if level < RELEASE_0_5:
         is_duplicate = len(producer.sent) == _DUPLICATE_WINDOW and behind < _MAX_BEHIND
     elif producer.appended < behind < _MAX_BEHIND:
         reason = "the batch was not appended, because later batches of its producer have overtaken it"

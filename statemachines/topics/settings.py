@@ -3,22 +3,19 @@
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
+from raftlog.past.levels import RELEASE_0_3
 from statemachines.topics.errors import Code, TopicsError
 
 PARTITIONS_VARIABLE = "RAFTLOG_TOPICS_PARTITIONS"
 """The environment variable with the default number of partitions (Kafka's `num.partitions`)."""
-KAFKA_DEFAULTS_LEVEL = 7
-"""The feature level from which batches may have `MAX_BATCH_BYTES` bytes, and static members are treated as in Kafka."""
 MAX_BATCH_BYTES = 1_048_588
 """Kafka's default `message.max.bytes`. The limit of 1 MiB for a client's call does not apply to a front end."""
 OLD_MAX_BATCH_BYTES = 1_048_000
-"""The batch size limit, and the default of `max.message.bytes`, below `KAFKA_DEFAULTS_LEVEL`."""
+"""The batch size limit, and the default of `max.message.bytes`, below `RELEASE_0_3`."""
 MIN_SEGMENT_BYTES = 1 << 20
 """The lower bound in bytes for `segment.bytes`, because each segment needs its own files."""
 SPREAD = "raftlog.spread"
 """An option of a new topic: `false` keeps the topic in the home. It is not stored."""
-EARLY_SPREAD_OPTION_LEVEL = 10
-"""The feature level from which `SPREAD` may be `false` before there are record groups."""
 _MAX_SPREAD_VALUE_LENGTH = 1_000
 """The max length of a spread topic's setting, so that all its settings fit into one instruction."""
 _MAX_INT64 = (1 << 63) - 1
@@ -138,7 +135,7 @@ _NEED_VERSION_2 = ("cleanup.policy", "segment.ms", "delete.retention.ms", "min.c
 
 def max_batch_bytes(level: int) -> int:
     """Return the byte limit of a batch at a feature level, which is also the default of `max.message.bytes`."""
-    return MAX_BATCH_BYTES if level >= KAFKA_DEFAULTS_LEVEL else OLD_MAX_BATCH_BYTES
+    return MAX_BATCH_BYTES if level >= RELEASE_0_3 else OLD_MAX_BATCH_BYTES
 
 
 def validate_setting(name: str, value: str | None, version: int) -> None:

@@ -6,6 +6,7 @@ from operator import itemgetter
 
 from raftlog import Context
 from raftlog.extend import LogClock
+from raftlog.past.levels import RELEASE_0_5
 from statemachines.topics import snapshot
 from statemachines.topics.append_buffer import FILE_BYTES, RecordFolder
 from statemachines.topics.compaction import CompactionProcess
@@ -16,12 +17,6 @@ from statemachines.topics.partition import Partition
 from statemachines.topics.settings import max_batch_bytes
 from statemachines.topics.topic import Topic
 
-_ERASES_LEVEL = 10
-"""The feature level from which deleting records also erases their bytes in a partly deleted segment."""
-_REJECTS_NEGATIVE_LEVEL = 10
-"""The feature level from which a negative partition is a declared error."""
-_DELAYS_TOMBSTONES_LEVEL = 10
-"""The feature level from which the gap between two terms does not count towards the age of tombstones."""
 _COMPACTION_BACKOFF_MS = 60_000
 _MIN_STAMP_MS, _MAX_STAMP_MS = 500, 60_000
 _DISK_LIMIT_LEVEL = 12
@@ -54,7 +49,7 @@ class TopicStore:
 
     def check_listed(self, topic: str, partition: int) -> None:
         """Raise `TopicsError` unless the catalog has a partition, whichever group stores it."""
-        if partition < 0 and self.level < _REJECTS_NEGATIVE_LEVEL:
+        if partition < 0 and self.level < RELEASE_0_5:
             # Logged commands have faulted here, and replays must get the same result.
             raise ValueError(f"the partition {partition} is negative")
         count = self.topic(topic).count
@@ -128,7 +123,7 @@ class TopicStore:
             reason = f"{topic!r} has records up to offset {log.end} in partition {partition}, not {before}"
             raise TopicsError(Code.OFFSET_OUT_OF_RANGE, reason)
         log.trim(log.end if before == -1 else before)
-        if self.level >= _ERASES_LEVEL:
+        if self.level >= RELEASE_0_5:
             log.erase_trimmed()
         return log.start
 
@@ -201,7 +196,7 @@ class TopicStore:
         for topic in self.topics.values():
             for part in topic.partitions.values():
                 part.shift_times(gap)
-                if self.level >= _DELAYS_TOMBSTONES_LEVEL:
+                if self.level >= RELEASE_0_5:
                     part.delay_tombstones(gap)
 
     def restore(self, head: snapshot.Head, fill: snapshot.Fill, numbers: dict[str, list[int]]) -> None:

@@ -11,17 +11,12 @@ from typing import TypeAlias
 import msgspec
 
 from raftlog import Context
+from raftlog.past.levels import RELEASE_0_5
 from statemachines.topics.batch import Batch, encode_marker
 from statemachines.topics.consumer_groups import Committed, Group
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.ids import IdSource
-from statemachines.topics.outboxes import (
-    OFFSET_SUBJECTS_LEVEL,
-    Outboxes,
-    group_subject,
-    offset_subject,
-    transaction_subject,
-)
+from statemachines.topics.outboxes import Outboxes, group_subject, offset_subject, transaction_subject
 from statemachines.topics.topic import Topic
 
 MAX_TIMEOUT_MS = 900_000
@@ -328,7 +323,7 @@ class Transactions:
         if self._outboxes.by_log:
             subjects = [transaction_subject(transaction.id)]
             for name, offsets in transaction.offsets.items() if commit else ():
-                if context.level >= OFFSET_SUBJECTS_LEVEL:
+                if context.level >= RELEASE_0_5:
                     subjects += (offset_subject(name, *place) for place, _ in offsets)
                 else:
                     subjects.append(group_subject(name))

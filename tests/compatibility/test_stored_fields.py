@@ -13,7 +13,8 @@ from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.backup.writer import BackupWriter
 from raftlog.core.ids import META_GROUP
 from raftlog.core.membership import MembershipAt
-from raftlog.core.versions import MARKS_BACKUPS, Versions
+from raftlog.core.versions import Versions
+from raftlog.past.levels import RELEASE_0_4
 from tests.raftlog.admin.backup import samples
 from tests.support import ROOT
 
@@ -67,7 +68,7 @@ def test_the_stored_fields_are_those_of_the_list() -> None:
     )
 
 
-@pytest.mark.parametrize("level, expected", [(MARKS_BACKUPS - 1, 1), (MARKS_BACKUPS, 2)])
+@pytest.mark.parametrize("level, expected", [(RELEASE_0_4 - 1, 1), (RELEASE_0_4, 2)])
 def test_a_backup_that_0_3_cannot_restore_has_format_2(tmp_path: Path, level: int, expected: int) -> None:
     manifest, parts = samples.state(META_GROUP, 1)
     members = MembershipAt(0, msgspec.structs.replace(samples.MEMBERS, versions=Versions(level)))

@@ -18,7 +18,7 @@ from raftlog import ByKey, Context, Event, Machine, command
 from raftlog.core.entry import AuthenticatedCommand, Command
 from raftlog.core.ids import ClusterId, GroupId
 from raftlog.core.membership import Membership
-from raftlog.core.versions import CHECKS_SHARD_KEYS, HAS_TIMERS, LEVEL, Versions
+from raftlog.core.versions import CHECKS_SHARD_KEYS, LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.state_digests import state_digest
 from raftlog.machine.builtin.groups import FirstMachine, Groups
@@ -30,6 +30,7 @@ from raftlog.machine.dividing.children import Division
 from raftlog.machine.event import Position
 from raftlog.machine.seal import SealAction, SealChange
 from raftlog.machine.state_machine import GROUPS, MACHINE
+from raftlog.past.levels import RELEASE_0_2
 from tests.support.logs import Log, numbered, open_session, opening, sessionless
 
 
@@ -48,7 +49,7 @@ class Carts(Machine):
     def add(self, context: Context, user: str) -> int:
         self.carts[user] = self.carts.get(user, 0) + 1
         context.emit(Added(user), key=user)
-        if context.level >= HAS_TIMERS:
+        if context.level >= RELEASE_0_2:
             context.call_after(timedelta(minutes=1), Carts.expire, user, name=user)
         return self.carts[user]
 

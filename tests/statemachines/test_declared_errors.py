@@ -5,9 +5,10 @@ from datetime import timedelta
 import pytest
 
 from raftlog import Context, Event, MachineError, command
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC, KEEPS_EFFECTS, LEVEL
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind
+from raftlog.past.levels import RELEASE_0_5
 from statemachines.kv import KeyValue, Mismatch, Put, Unsupported
 from statemachines.lock import Locks
 from statemachines.queue import Queue
@@ -24,7 +25,7 @@ class Noted(Event):
     pass
 
 
-def rejecting(base: type, level: int = KEEPS_EFFECTS) -> Replica:
+def rejecting(base: type, level: int = RELEASE_0_5) -> Replica:
     class Subclass(base, emits=[Noted]):
         @command(errors=[Rejected])
         def reject_after(self, context: Context, call: bytes) -> None:
@@ -49,7 +50,7 @@ def test_a_stored_key_is_reported_and_expires() -> None:
     assert store.state.get("token") is None
 
 
-@pytest.mark.parametrize("level", [KEEPS_EFFECTS - 1, KEEPS_EFFECTS])
+@pytest.mark.parametrize("level", [RELEASE_0_5 - 1, RELEASE_0_5])
 def test_expiries_hold_at_once_or_when_the_level_rises(level: int) -> None:
     store = rejecting(KeyValue, level)
     reject_after(store, KeyValue.grant_lease, "5ms")
@@ -58,7 +59,7 @@ def test_expiries_hold_at_once_or_when_the_level_rises(level: int) -> None:
         store.call(KeyValue.put_with_ttl, key, b"", "10ms")
         reject_after(store, KeyValue.set_ttl, key, ttl and f"{ttl}ms")
     store.pass_time(5 * MS)
-    if level < KEEPS_EFFECTS:
+    if level < RELEASE_0_5:
         assert store.state.count() == 5
         reject_after(store, KeyValue.put, "permanent", b"")
         assert not store.applier.emitted
@@ -98,7 +99,7 @@ def test_each_value_keeps_its_own_expiry_if_a_write_raises(level: int, count: in
 
 
 def test_an_upgrade_deletes_no_key_by_the_expiry_of_a_rejected_value() -> None:
-    store = Replica(Validated, level=KEEPS_EFFECTS - 1)
+    store = Replica(Validated, level=RELEASE_0_5 - 1)
     store.call(KeyValue.put, "permanent", b"kept")
     assert store.call(KeyValue.put_with_ttl, "permanent", b"declared", "5ms").kind is Kind.ERROR
     store.applier.apply(store.log.rise())

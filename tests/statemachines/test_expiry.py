@@ -6,8 +6,9 @@ from datetime import timedelta
 import pytest
 
 from raftlog import CallFailed, Context, Kind, check_machine, encode_call
-from raftlog.core.versions import HAS_TIMERS, Versions
+from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
+from raftlog.past.levels import RELEASE_0_2
 from statemachines.kv import Changed, IfValue, KeyValue, Mismatch, Put
 from statemachines.lock import Locks
 from statemachines.queue import Queue
@@ -138,7 +139,7 @@ def test_the_ready_made_machines_keep_their_timers_apart_and_in_snapshots() -> N
 
 
 def test_before_all_members_have_timers_none_is_set_and_what_needs_one_changes_nothing() -> None:
-    log, applier = Log(), Applier(All, versions=Versions(HAS_TIMERS - 1))
+    log, applier = Log(), Applier(All, versions=Versions(RELEASE_0_2 - 1))
     usual = [
         encode_call(All.acquire, "job", "ann", "1ms"),
         encode_call(All.enqueue, b""),

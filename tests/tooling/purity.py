@@ -66,7 +66,11 @@ def breaches(tree: ast.AST) -> Iterator[tuple[int, str]]:
 
 
 def _allowed(module: str) -> bool:
-    return module in PURE or module in ("random", "raftlog.core") or module.startswith("raftlog.core.")
+    return (
+        module in PURE
+        or module in ("random", "raftlog.core", "raftlog.past.levels")
+        or module.startswith("raftlog.core.")
+    )
 
 
 def _import(module: str) -> str:

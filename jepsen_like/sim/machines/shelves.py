@@ -9,8 +9,8 @@ from itertools import islice
 from typing import Annotated, Literal, NamedTuple, TypeAlias
 
 from raftlog import ByKey, Context, Event, Machine, MachineError, Table, command, query
-from raftlog.core.versions import HAS_SAVEPOINTS
 from raftlog.machine.division import Owns
+from raftlog.past.levels import RELEASE_0_6
 
 Action: TypeAlias = Literal[
     "put", "fill", "pop", "edit", "alias", "range", "shift", "drain", "label", "count", "emit", "timer",
@@ -93,7 +93,7 @@ class Shelves(Machine, emits=[Noted]):
         if self.revisions.get(key, 0) != revision:
             return None
         self.revisions[key] = revision + 1
-        runnable = steps if context.level >= HAS_SAVEPOINTS else _without_savepoints(steps)
+        runnable = steps if context.level >= RELEASE_0_6 else _without_savepoints(steps)
         seen = self._run_steps(context, key, iter(runnable), is_nested=False)
         if ending != "returns":
             self._leave_traces(context, key)

@@ -32,7 +32,7 @@ The groups come in the order in which the header lists them, each with its manif
 Group 0 comes first. If its state has a list of groups, the file has exactly those groups. Each group is consistent by
 itself, but different groups may have been copied at different times.
 
-Formats 1 and 2 have the same layout. A backup has format 2 if group 0 is at the feature level `MARKS_BACKUPS` or above.
+Formats 1 and 2 have the same layout. A backup has format 2 if group 0 is at the feature level `RELEASE_0_4` or above.
 A backup with splits always has format 2.
 """
 

@@ -18,9 +18,9 @@ import xxhash
 from raftlog.admin.backup.format import CHECKSUM, FORMAT, LATER_FORMAT, BlockKind, Header, block_head
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.persistent_state import SnapshotMeta
-from raftlog.core.versions import MARKS_BACKUPS
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotHead, with_head
+from raftlog.past.levels import RELEASE_0_4
 from raftlog.storage import LocalDisk
 from raftlog.storage.failpoints import with_failpoints
 from raftlog.storage.local_disk import sync_directory
@@ -114,7 +114,7 @@ class BackupWriter:
         """Start a group by appending its manifest. Raises CannotWrite."""
         # Only the header precedes the first group, whose feature level decides the format version.
         level = manifest.meta.membership.membership.versions.level
-        if manifest.group == self.header.groups[0] and level >= MARKS_BACKUPS:
+        if manifest.group == self.header.groups[0] and level >= RELEASE_0_4:
             self.restart(self.header, LATER_FORMAT)
         self._write_block(BlockKind.MANIFEST, encode_manifest(manifest), manifest.group)
 

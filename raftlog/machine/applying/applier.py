@@ -22,7 +22,7 @@ from raftlog.core.entry import Command, CommandId, Entry, EntryKind, decode_comm
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import META_GROUP, ClusterId, EntryId, GroupId, Micros
 from raftlog.core.membership import decode_membership
-from raftlog.core.versions import BEGINS_HISTORY, DIGESTS_WRITES, LEVEL, SANDBOXES_COMMANDS, Versions
+from raftlog.core.versions import DIGESTS_WRITES, LEVEL, SANDBOXES_COMMANDS, Versions
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.code_gate import CodeGate
 from raftlog.machine.applying.command_checks import CommandChecks
@@ -64,6 +64,7 @@ from raftlog.machine.state_machine import GROUPS, MACHINE, ApplyStopped, StateMa
 from raftlog.machine.timer_requests import TimerChange
 from raftlog.machine.undo import Undo
 from raftlog.machine.values.cache_costs import CacheCosts
+from raftlog.past.levels import RELEASE_0_3
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -657,7 +658,7 @@ def _begins_history(entry: Entry, level: int) -> bool:
     The call is due at the first entry of a new history or, if the feature level was too low then, at the entry
     that raises the level.
     """
-    if level >= BEGINS_HISTORY:
+    if level >= RELEASE_0_3:
         return entry.begins_history
     if entry.kind is not EntryKind.MEMBERSHIP:
         return False
@@ -665,5 +666,5 @@ def _begins_history(entry: Entry, level: int) -> bool:
     history_start = membership.new_history_at
     return (
         0 < history_start <= entry.index < history_start + _NEW_HISTORY_WINDOW
-        and membership.versions.level >= BEGINS_HISTORY
+        and membership.versions.level >= RELEASE_0_3
     )

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from raftlog.core.versions import CHECKS_MIGRATED_VALUES, COMMANDS_ARE_ATOMIC, LEVEL, MIGRATES_ATOMICALLY
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
 from raftlog.machine.applying.migration_check import migrate_checked
 from raftlog.machine.code.fingerprint import fingerprint
 from raftlog.machine.command_catalog import Shape, encode_catalog
@@ -34,6 +34,7 @@ from raftlog.machine.state_kinds import (
 )
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.tracking.value_tree import fill_defaults
+from raftlog.past.levels import RELEASE_0_5, RELEASE_0_6
 
 
 class ClassVersions:
@@ -106,7 +107,7 @@ class ClassVersions:
     def migrate(self, machine: StateMachine, version: int, level: int = LEVEL) -> StateMachine:
         """Migrate `machine` to the class for this command version. Return `machine` itself if its class stays.
 
-        From the feature level `MIGRATES_ATOMICALLY` on, a failure leaves `machine` as it was.
+        From the feature level `RELEASE_0_5` on, a failure leaves `machine` as it was.
 
         Raises:
             Exception: whatever the `migrate` method of a class raises, or saving its result.
@@ -124,7 +125,7 @@ class ClassVersions:
                 old, migrated = migrated, self._create(make)
                 _reach_feature_level(migrated, level)
                 try:
-                    if level >= CHECKS_MIGRATED_VALUES:
+                    if level >= RELEASE_0_6:
                         migrate_checked(migrated, old, make)
                     else:
                         migrated._succeed(old)
@@ -140,10 +141,10 @@ class ClassVersions:
                     raise
             _reach_version(migrated, version)
             # A state that no snapshot can hold would stop compaction, and no later code could take it over.
-            if successors and level >= MIGRATES_ATOMICALLY and not isinstance(migrated, KeepsFiles):
+            if successors and level >= RELEASE_0_5 and not isinstance(migrated, KeepsFiles):
                 _copy_state(migrated, self._create(successors[-1]), version, level)
 
-        if not successors or (level < MIGRATES_ATOMICALLY and not is_atomic(type(machine))):
+        if not successors or (level < RELEASE_0_5 and not is_atomic(type(machine))):
             migrate_from(machine)
         elif isinstance(machine, MigratesInTransaction):
             machine.migrate_in_transaction(partial(migrate_from, machine))

@@ -11,15 +11,7 @@ from typing import Any, TypeVar
 
 from raftlog.core.entry import OWN_NODE, Command
 from raftlog.core.ids import GroupId, Index, Micros
-from raftlog.core.versions import (
-    COMMANDS_ARE_ATOMIC,
-    HOLDS_RESTORED_TIMERS,
-    JUDGES_FINAL_STATE,
-    KNOWS_CALLERS,
-    REMEMBERS_ROLLBACKS,
-    SPLITS_SHARDS,
-    TIMERS_WAIT_FOR_SPACE,
-)
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, HOLDS_RESTORED_TIMERS, TIMERS_WAIT_FOR_SPACE
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.faults import (
     FaultReport,
@@ -66,6 +58,7 @@ from raftlog.machine.typed_machine import NO_MATCHING_METHOD
 from raftlog.machine.undo import Undo
 from raftlog.machine.value_encoders import max_result_level
 from raftlog.past.default_dicts import DefaultDicts
+from raftlog.past.levels import RELEASE_0_3, RELEASE_0_4, RELEASE_0_6
 lazy from raftlog.past.mistyped_fields import MistypedFields
 
 R = TypeVar("R")
@@ -207,7 +200,7 @@ class CommandRunner:
     def set_level(self, level: int) -> None:
         """Run the following commands at this feature level."""
         self.context.level = level
-        self.mistyped = self._mistyped if JUDGES_FINAL_STATE <= level < COMMANDS_ARE_ATOMIC else None
+        self.mistyped = self._mistyped if RELEASE_0_6 <= level < COMMANDS_ARE_ATOMIC else None
         manage(self.machine, level)
         prepare_calls(
             self.machine
@@ -307,7 +300,7 @@ class CommandRunner:
         self.context.ordinal = ordinal
         self.context.by_own_node = command.caller == OWN_NODE
         admitted: Session | Result | None
-        has_key = command.client_id >= FIRST_KEY_ID and self.context.level >= KNOWS_CALLERS
+        has_key = command.client_id >= FIRST_KEY_ID and self.context.level >= RELEASE_0_3
         if has_key:
             self.context.session = 0
             admitted = self.sessions.keys.admit(command, self.sessions.time, self.context.level)
@@ -332,7 +325,7 @@ class CommandRunner:
                 result = self._call(self.machine.apply, command.body, self.context)
             elif command.machine in (SESSIONS, MACHINE):
                 result = self._run_on_sessions(command)
-            elif command.machine == SEAL and self.context.level >= SPLITS_SHARDS:
+            elif command.machine == SEAL and self.context.level >= RELEASE_0_4:
                 self.seal_change, result = decode_seal_change(command.body), Result(Kind.OK)
             else:
                 table = self.tables.find(command.machine, self._group, self.context.level)
@@ -530,7 +523,7 @@ class CommandRunner:
         if not rolled_back:
             return FAULT
         self.rolled_back += (ordinal,)
-        return ROLLED_BACK if self.context.level >= REMEMBERS_ROLLBACKS else FAULT
+        return ROLLED_BACK if self.context.level >= RELEASE_0_6 else FAULT
 
     def _note_fault(self, error: BaseException) -> None:
         self.has_fault = True

@@ -2,10 +2,10 @@
 
 from raftlog.core.entry import Entry
 from raftlog.core.ids import EntryId, Micros
-from raftlog.core.versions import DROPS_EXPIRED_DATA, KEEPS_TIME
 from raftlog.machine.applying.command_runner import CommandRunner
 from raftlog.machine.protocols import KeepsTimes
 from raftlog.machine.state_kinds import run_hook
+from raftlog.past.levels import RELEASE_0_2, RELEASE_0_5
 
 
 class EntryClock:
@@ -26,7 +26,7 @@ class EntryClock:
             pass  # lifting the seal skips its whole duration
         elif entry.term == previous.term:
             runner.sessions.time += elapsed
-            if level >= DROPS_EXPIRED_DATA:  # results may contain data that was deleted since
+            if level >= RELEASE_0_5:  # results may contain data that was deleted since
                 runner.sessions.keys.remove_expired(runner.sessions.time)
         elif previous.index:
             self.skip(elapsed, level)
@@ -40,7 +40,7 @@ class EntryClock:
         runner = self._runner
         if isinstance(runner.machine, KeepsTimes):
             run_hook(runner.machine, runner.context, runner.machine.shift_times, gap)
-        if level >= KEEPS_TIME:
+        if level >= RELEASE_0_2:
             self.offset += gap
             runner.tables.timers.left_out = self.offset
 

@@ -12,7 +12,6 @@ from typing import NamedTuple
 
 from raftlog.core.deployment import Code, Marked, Record
 from raftlog.core.ids import Index, Micros
-from raftlog.core.versions import ANSWERS_INTERRUPTS
 from raftlog.machine.atomic.limits import TableLimitExceeded
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.result import Kind, Result, refusal
@@ -20,16 +19,11 @@ from raftlog.machine.rollback import NOTHING_CHANGED
 from raftlog.machine.serialization import split_call
 from raftlog.machine.state_machine import ApplyStopped
 from raftlog.machine.values.type_tree import UnknownZone
+from raftlog.past.levels import RELEASE_0_1, RELEASE_0_4
 from raftlog.util.tracebacks import describe_with_line
 
 MIGRATION_MANUAL = "`raftlog docs class-upgrades#a-migration-that-fails`"
 """Part of the warning about a failed migration, by which a reload recognizes that warning."""
-ANSWERS_ALL_FAULTS = 2
-"""The feature level from which nearly every exception becomes the result FAULT.
-
-In the first release more exceptions stopped the replica. All nodes must behave that way while a member may still
-run that release.
-"""
 
 
 class CallInterrupted(BaseException):
@@ -90,13 +84,13 @@ class ReplayDiffers(ApplyStopped):
 
 def stops_applying(error: BaseException, level: int) -> bool:
     """Return whether an exception must stop this replica at this feature level, instead of becoming a FAULT result."""
-    if level < ANSWERS_ALL_FAULTS:
+    if level < RELEASE_0_1:
         is_ordinary = isinstance(error, Exception) and not isinstance(
             error, MemoryError | RecursionError | OSError
         )
         return not is_ordinary or isinstance(error, NewerCommandVersion)
     if isinstance(error, KeyboardInterrupt):
-        return level < ANSWERS_INTERRUPTS or _comes_from_signal(error)
+        return level < RELEASE_0_4 or _comes_from_signal(error)
     return isinstance(error, MemoryError | NewerCommandVersion | CallInterrupted | LocalFailure | UnknownZone)
 
 

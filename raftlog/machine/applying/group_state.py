@@ -17,7 +17,7 @@ from raftlog.core.deployment import Code, Deployment
 from raftlog.core.digests import Origin
 from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import NOTHING, EntryId, GroupId, Index, Micros
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC, COMPOSES_STATE, SHARES_FILES, SHARES_TABLES, Versions
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, Versions
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.isolation import Isolation
 from raftlog.machine.builtin.sessions import SessionLimits
@@ -38,6 +38,7 @@ from raftlog.machine.state_kinds import access_to, prepare_calls, unwrapped_mach
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.tracking.value_tree import fill_defaults
 from raftlog.machine.typed_machine import Machine
+from raftlog.past.levels import RELEASE_0_1, RELEASE_0_2, RELEASE_0_6
 from raftlog.util.text import describe_error
 
 _CHANGE = struct.Struct("<QQQQ")
@@ -94,7 +95,7 @@ def write_state(
 ) -> Iterator[bytes]:
     """Serialize a view of these tables and this state machine as a snapshot stream."""
     state, versions = machine._state, view.head.versions
-    if isinstance(state, ComposedState) and versions is not None and versions.level < COMPOSES_STATE:
+    if isinstance(state, ComposedState) and versions is not None and versions.level < RELEASE_0_2:
         return isolation.iterate(_write_split(view, tables, state))
     return write_stream(
         view.head, (tables.write(view.tables), isolation.iterate(machine.write(view.machine)))
@@ -113,9 +114,9 @@ def write_with_files(
 ) -> Iterator[bytes | SharedFile]:
     """Serialize a view with references to the files that the state machine shares, if all members can read that."""
     level, pieces = 0 if view.head.versions is None else view.head.versions.level, None
-    if level >= SHARES_FILES and isinstance(machine, SharesFiles):
+    if level >= RELEASE_0_1 and isinstance(machine, SharesFiles):
         pieces = machine.write_shared(view.machine)
-    elif level >= SHARES_TABLES:
+    elif level >= RELEASE_0_6:
         pieces = access_to(machine).pieces_with_files(view.machine)
     if pieces is None:
         return write_state(view, tables, machine, isolation)
@@ -198,7 +199,7 @@ def rebuild(
     if isinstance(state := machine._state, ComposedState):
         if head.extension is not None:
             _restore_machine(machine, class_version, iter((head.extension,)), machine.restore)
-        elif not composed and versions.level < COMPOSES_STATE:
+        elif not composed and versions.level < RELEASE_0_2:
             missing = state.extension_names
     # As in a takeover, a field that other code lacked gets its present default for good.
     is_foreign = head.deployment is not None and not is_own(head.deployment.code)

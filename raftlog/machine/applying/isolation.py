@@ -18,13 +18,13 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from raftlog.core.versions import CHECKS_UPDATES, LIMITS_CACHES
 from raftlog.machine.applying.partial_updates import partial_updates_of
 from raftlog.machine.applying.state_classes import state_classes, with_bases
 from raftlog.machine.code.fingerprint import global_values, mentions, thread_locals
 from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.values.cache_costs import CacheCosts
 from raftlog.machine.values.caches import StateCaches
+from raftlog.past.levels import RELEASE_0_5
 lazy from raftlog.past.mistyped_fields import MistypedFields
 
 R = TypeVar("R")
@@ -130,7 +130,7 @@ class Isolation:
         """Run work that applies commands, with exactly the same room for recursion on every node."""
         if self._caches is not None:
             self._caches.clear()
-        if self._updates is not None and self.mistyped is not None and self._level() >= CHECKS_UPDATES:
+        if self._updates is not None and self.mistyped is not None and self._level() >= RELEASE_0_5:
             return self._updates.run(
                 partial(self._run, self._shared, self._command_depth, work, args), self.mistyped, self._level
             )
@@ -146,7 +146,7 @@ class Isolation:
 
     def run_alone(self, work: Callable[..., R], *args: object, is_query: bool = False) -> R:
         """Run work in a fresh copy of the environment, on any thread. Queries share what they have cached."""
-        if (caches := self._caches) is not None and self._level() >= LIMITS_CACHES:
+        if (caches := self._caches) is not None and self._level() >= RELEASE_0_5:
             call = partial(self._with_settings, work, *args)
             return self._shared.copy().run(lambda: caches.run(call, is_query=is_query))
         return self._shared.copy().run(self._with_settings, work, *args)

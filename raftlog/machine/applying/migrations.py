@@ -7,7 +7,7 @@ import msgspec
 
 from raftlog.core.entry import MAX_COMMANDS, Entry
 from raftlog.core.ids import Index
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC, COMPARES_MIGRATIONS, KEEPS_EFFECTS, Versions
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, Versions
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.command_runner import CommandRunner
 from raftlog.machine.applying.entry_clock import EntryClock
@@ -15,6 +15,7 @@ from raftlog.machine.applying.faults import CallInterrupted, FaultReport
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.stream_format import FailedMigration
 from raftlog.machine.state_machine import ApplyStopped, StateMachine
+from raftlog.past.levels import RELEASE_0_2, RELEASE_0_5
 from raftlog.util.text import describe_error
 
 
@@ -82,7 +83,7 @@ class Migrations:
             raise self._runner.stopped from error
         except (Exception, SystemExit) as error:  # noqa: BLE001 - all replicas fail, and keep the old class
             self.failed = FailedMigration(versions.command_version, index, describe_error(error))
-            if versions.level >= COMPARES_MIGRATIONS:  # the migration may have failed on this replica only
+            if versions.level >= RELEASE_0_2:  # the migration may have failed on this replica only
                 self._on_outcome(error)
             self._runner.on_fault(FaultReport(index, None, method, error, has_caller=False))
             return
@@ -95,7 +96,7 @@ class Migrations:
 
     def repair_timers(self, previous_level: int, entry: Entry) -> None:
         """Repair the timers once declared errors no longer drop them. A sealed state waits until the seal is lifted."""
-        if previous_level < KEEPS_EFFECTS <= self.versions.level and self._runner.seal is None:
+        if previous_level < RELEASE_0_5 <= self.versions.level and self._runner.seal is None:
             context = self._runner.context  # a migration may just have replaced the context
             context.index, context.log_time = entry.index, entry.log_time
             context.left_out, context.version = self._clock.offset, self.versions.command_version

@@ -5,7 +5,7 @@ in place of a nested model would leave a state that no snapshot can hold, or tha
 Searching the state after each command would take too long, so `PartialUpdates` wraps these operations instead. A
 wrapper converts each new value to the type of its field. If that fails, the commit judges the value. In old logs, the
 wrapper reports the field to `MistypedFields` instead, or raises TypeError in the command's own line at levels before
-`JUDGES_FINAL_STATE`. Outside `PartialUpdates.run`, the wrappers change nothing.
+`RELEASE_0_6`. Outside `PartialUpdates.run`, the wrappers change nothing.
 """
 
 import dis

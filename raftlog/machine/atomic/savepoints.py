@@ -19,7 +19,6 @@ from operator import attrgetter
 from types import TracebackType
 from typing import Any, Final
 
-from raftlog.core.versions import HAS_SAVEPOINTS
 from raftlog.machine.atomic.store import STORE, Store
 from raftlog.machine.atomic.sweeping import RowState, SweepingTransaction
 from raftlog.machine.atomic.transaction import Mode, Row, Slot
@@ -27,6 +26,7 @@ from raftlog.machine.saving.attributes import is_cached
 from raftlog.machine.state_machine import Context
 from raftlog.machine.tracking.object_image import ObjectImage
 from raftlog.machine.values.references import find_unreachable
+from raftlog.past.levels import RELEASE_0_6
 
 MIN_EXPOSED = 16
 """The number of exposed rows below which none is sealed. No result depends on this number."""
@@ -44,9 +44,9 @@ class Savepoint:
 
     def __enter__(self) -> None:
         store, transaction = self._store, self._store.transaction
-        if (level := min(store.level, self._context.level)) < HAS_SAVEPOINTS:
+        if (level := min(store.level, self._context.level)) < RELEASE_0_6:
             raise RuntimeError(
-                f"savepoints need feature level {HAS_SAVEPOINTS}, and the cluster is at {level}: "
+                f"savepoints need feature level {RELEASE_0_6}, and the cluster is at {level}: "
                 "upgrade all its members"
             )
         if transaction.mode is Mode.BULK:

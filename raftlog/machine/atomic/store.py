@@ -7,7 +7,7 @@ from pathlib import Path
 from types import FrameType, SimpleNamespace
 from typing import Any, Final, NoReturn, TypeVar, cast
 
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL, STORES_WHOLE_ROWS
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
 from raftlog.machine.atomic.key_codec import KeyCodec
 from raftlog.machine.atomic.record_file import TableFiles
 from raftlog.machine.atomic.rows import Rows, RowsView, Totals
@@ -22,6 +22,7 @@ from raftlog.machine.tracking.undo_log import running
 from raftlog.machine.values.object_fields import SCALAR_TYPES
 from raftlog.machine.values.ordered_sets import order_attributes
 from raftlog.past.level10 import Level10Transaction
+from raftlog.past.levels import RELEASE_0_6
 
 R = TypeVar("R")
 _QUERY: Final = Mode.QUERY
@@ -72,7 +73,7 @@ class Store:
         if level >= COMMANDS_ARE_ATOMIC:
             self._kind = LosslessTransaction
         else:
-            self._kind = SweepingTransaction if level >= STORES_WHOLE_ROWS else Level10Transaction
+            self._kind = SweepingTransaction if level >= RELEASE_0_6 else Level10Transaction
         if level < COMMANDS_ARE_ATOMIC and not self.has_attributes:
             self.has_attributes = True
             for name in filter(members.__contains__, self._codecs):

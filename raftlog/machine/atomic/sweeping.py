@@ -44,7 +44,7 @@ class RowState(NamedTuple):
 
 
 class SweepingTransaction(Transaction):
-    """A transaction from the feature level `STORES_WHOLE_ROWS` on, and that of every query.
+    """A transaction from the feature level `RELEASE_0_6` on, and that of every query.
 
     Invariant: the times of sweeps, the limits and the lost rows do not depend on unchanged `held` rows, because garbage
     may hold a row on one replica only. A held row that changes was really reachable, so all replicas have held it.

@@ -14,7 +14,6 @@ from functools import cached_property, partial
 from itertools import islice
 from typing import Any, Self, TypeVar, get_args, overload
 
-from raftlog.core.versions import COPIES_TABLES
 from raftlog.machine.atomic import limits
 from raftlog.machine.atomic.key_codec import END, FIRST
 from raftlog.machine.atomic.limits import MAX_KEY_BYTES, ROW_OVERHEAD, TableLimitExceeded
@@ -22,6 +21,7 @@ from raftlog.machine.atomic.store import Store
 from raftlog.machine.atomic.transaction import ABSENT, Mode, StoredTable, TableType, scan
 from raftlog.machine.shard_key import key_of_range
 from raftlog.machine.tracking.key_lookups import check_miss, running_scope
+from raftlog.past.levels import RELEASE_0_6
 
 Parts = TypeVar("Parts", bound=tuple[object, ...])
 _SHOWN_ROWS = 5
@@ -247,7 +247,7 @@ class Table[K, V](MutableMapping[K, V]):
         """
         if not self._can_copy():  # a property, so that even `hasattr` replays as it ran
             raise AttributeError(
-                f"Table.copy needs feature level {COPIES_TABLES}: upgrade all members, or write dict(table)"
+                f"Table.copy needs feature level {RELEASE_0_6}: upgrade all members, or write dict(table)"
             )
         return self._as_dict
 
@@ -277,7 +277,7 @@ class Table[K, V](MutableMapping[K, V]):
         if self._initial is not None:
             return True
         store = self._parts[0]
-        return store.level >= COPIES_TABLES or store.transaction.mode is Mode.QUERY
+        return store.level >= RELEASE_0_6 or store.transaction.mode is Mode.QUERY
 
     def _can_merge(self, other: object) -> bool:
         """Like a dict, leave `|` with another kind of mapping to that mapping."""

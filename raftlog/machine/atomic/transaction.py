@@ -138,7 +138,7 @@ class Transaction:
         "shard",
     )
     is_strict: ClassVar[bool]
-    """Whether the rules of the feature level `STORES_WHOLE_ROWS` apply."""
+    """Whether the rules of the feature level `RELEASE_0_6` apply."""
 
     def __init__(self, mode: Mode) -> None:
         self.mode = mode

@@ -77,7 +77,7 @@ class ValueCodec:
         Args:
             value: the value to encode.
             stored: the bytes from which the value was decoded, if they are at hand.
-            is_strict: reject a public attribute that is no field, as from the feature level `STORES_WHOLE_ROWS` on.
+            is_strict: reject a public attribute that is no field, as from the feature level `RELEASE_0_6` on.
             is_lossless: with `is_strict`, also reject such a private attribute, a change of what a hook has derived,
                 and a time zone without a name, as from the feature level `COMMANDS_ARE_ATOMIC` on.
             read_old: returns the bytes of the row before the call, or None if the row is new.

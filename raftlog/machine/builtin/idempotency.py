@@ -24,10 +24,11 @@ import msgspec
 
 from raftlog.core.entry import HANDLER, Command, KeyId
 from raftlog.core.ids import Micros
-from raftlog.core.versions import HAS_HANDLERS, LEVEL, SHARES_KEYS
+from raftlog.core.versions import LEVEL
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.values.codec import without_unset_fields
+from raftlog.past.levels import RELEASE_0_4
 
 FIRST_KEY_ID: Final = 1 << 63
 """The lowest `client_id` that stands for an idempotency key instead of a session."""
@@ -104,10 +105,10 @@ class IdempotencyKeys:
         records = self._records
         self.remove_expired(now)
         if (record := records.get(_key_of(command))) is not None:
-            if command.caller == HANDLER and level >= HAS_HANDLERS:
+            if command.caller == HANDLER and level >= RELEASE_0_4:
                 return self._readmit(command, record, now)
             return record.result if record.call == command.answered_below else KEY_REUSED
-        if level >= SHARES_KEYS and (record := self._at_other_entrance(command)) is not None:
+        if level >= RELEASE_0_4 and (record := self._at_other_entrance(command)) is not None:
             return record.result
         if len(records) >= self._max_keys:
             if self._oldest_age(now) < MIN_RETENTION:
@@ -142,7 +143,7 @@ class IdempotencyKeys:
         """Store the result of an admitted command."""
         alias, call = command.key_alias, command.answered_below
         # Without an access list, HTTP tells callers apart that other entrances do not. The first gets the alias.
-        if level < SHARES_KEYS or (alias, call) in self._aliases:
+        if level < RELEASE_0_4 or (alias, call) in self._aliases:
             alias = None
         self._add(_key_of(command), _Record(call, now, result, alias))
         # Evict only results. The keys stay, so that a retry is still not applied again.
@@ -209,7 +210,7 @@ def is_chunk_of_keys(chunk: bytes) -> bool:
 
 
 def _encode_chunk(chunk: _Chunk) -> bytes:
-    # Without aliases, as below `SHARES_KEYS`, the bytes must never change: replicas compare them.
+    # Without aliases, as below `RELEASE_0_4`, the bytes must never change: replicas compare them.
     return msgspec.msgpack.encode(chunk if chunk.aliases else ("keys", chunk.rows))
 
 

@@ -16,12 +16,12 @@ import msgspec
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import Index, Micros
-from raftlog.core.versions import KNOWS_CALLERS, SPLITS_SHARDS
 from raftlog.machine.builtin.idempotency import IdempotencyKeys, is_chunk_of_keys
 from raftlog.machine.method import command, query
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.state_machine import Context
 from raftlog.machine.typed_machine import Machine
+from raftlog.past.levels import RELEASE_0_3, RELEASE_0_4
 
 OVERHEAD = 64
 """The bytes that a stored result counts towards the limits, in addition to its body."""
@@ -161,9 +161,9 @@ class Sessions(Machine):
 
     def apply_command(self, command: Command, context: Context) -> Result:
         """Apply a command of the table itself on behalf of the command's sender."""
-        if command.client_id and command.body == PROBE and context.level >= SPLITS_SHARDS:
+        if command.client_id and command.body == PROBE and context.level >= RELEASE_0_4:
             return NOT_RUN
-        self._running = command if context.level >= KNOWS_CALLERS else None
+        self._running = command if context.level >= RELEASE_0_3 else None
         return self.apply(command.body, context)
 
     @command

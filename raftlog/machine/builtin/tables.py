@@ -11,7 +11,7 @@ from typing import Any, Final, TypeAlias, cast
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId
-from raftlog.core.versions import DECLARES_SHARDS, HAS_HANDLERS, HAS_TIMERS, LOGS_SECRETS, MANY_GROUPS
+from raftlog.core.versions import LOGS_SECRETS
 from raftlog.machine.builtin.groups import Groups
 from raftlog.machine.builtin.outbox import Outbox, is_chunk_of_outbox
 from raftlog.machine.builtin.secret_table import SECRETS, SecretTable, is_chunk_of_secrets
@@ -26,6 +26,7 @@ from raftlog.machine.builtin.timer_table import Timers, describe_timer_command, 
 from raftlog.machine.seal import SEAL, Seal, describe_seal_change
 from raftlog.machine.state_machine import GROUPS, OUTBOX, SESSIONS, TIMERS
 from raftlog.machine.typed_machine import Machine, method_name_in
+from raftlog.past.levels import RELEASE_0_2, RELEASE_0_4, RELEASE_0_5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,7 +83,7 @@ _DECLARED: Final = (
     BuiltinTable(
         number=GROUPS,
         make=lambda limits: Groups(),
-        level=MANY_GROUPS,
+        level=RELEASE_0_2,
         only_in_group_0=True,
         digest_name=None,
         is_inherited=False,
@@ -93,7 +94,7 @@ _DECLARED: Final = (
     BuiltinTable(
         number=TIMERS,
         make=lambda limits: Timers(),
-        level=HAS_TIMERS,
+        level=RELEASE_0_2,
         digest_name="pending timers",
         is_own_chunk=is_chunk_of_timers,
         is_inherited=True,
@@ -104,7 +105,7 @@ _DECLARED: Final = (
     BuiltinTable(
         number=OUTBOX,
         make=lambda limits: Outbox(),
-        level=HAS_HANDLERS,
+        level=RELEASE_0_4,
         digest_name="unhandled events",
         is_own_chunk=is_chunk_of_outbox,
         # A child's leader declares the handlers again, under a history that gives their events other keys.
@@ -116,7 +117,7 @@ _DECLARED: Final = (
     BuiltinTable(
         number=SHARD_IDENTITY,
         make=lambda limits: ShardIdentity(),
-        level=DECLARES_SHARDS,
+        level=RELEASE_0_5,
         digest_name="shard numbers",
         is_own_chunk=is_chunk_of_shard_identity,
         # A child has other numbers. The parent records its own even under a seal: a command may directly follow the

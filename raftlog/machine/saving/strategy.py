@@ -125,7 +125,7 @@ class ComposedState(ClassState):
     """Saves a class whose base classes serialize themselves: one part per base, plus the class's own attributes.
 
     With one base and no further attributes, the snapshot is simply that of the base. Otherwise it is one map with
-    all parts. Below the feature level `COMPOSES_STATE`, snapshots use the layout of `split` instead.
+    all parts. Below the feature level `RELEASE_0_2`, snapshots use the layout of `split` instead.
     """
 
     by_name = False
@@ -203,7 +203,7 @@ class ComposedState(ClassState):
     def split(self, view: Mapping[str, Any]) -> tuple[Iterator[bytes], bytes]:
         """Encode a view as the chunks of the first base class, and an extension with the rest of the state.
 
-        Releases below `COMPOSES_STATE` read only the chunks. Calling `restore` with the chunks and then with the
+        Releases below `RELEASE_0_2` read only the chunks. Calling `restore` with the chunks and then with the
         extension restores the whole state.
         """
         (_, write_first), *others = view[PARTS_KEY].parts.items()

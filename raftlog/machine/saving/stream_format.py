@@ -89,7 +89,7 @@ class SnapshotHead(msgspec.Struct, frozen=True, array_like=True):
     groups: GroupList | None = None
     """The cluster's other groups, in a snapshot of group 0; None if there have never been any."""
     extension: bytes | None = None
-    """State that releases below `COMPOSES_STATE` cannot read (`ComposedState.split`). They skip this field."""
+    """State that releases below `RELEASE_0_2` cannot read (`ComposedState.split`). They skip this field."""
     seal: Seal | None = None
     deployment: Deployment | None = None
 

@@ -24,7 +24,6 @@ from raftlog.core.deployment import (
 from raftlog.core.entry import Entry, EntryKind
 from raftlog.core.ids import META_GROUP, Index, Micros, NodeId, Term
 from raftlog.core.persistent_state import Recovered
-from raftlog.core.versions import LOGS_CODE
 from raftlog.machine.applying.faults import OtherCode
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.call_history import call_history
@@ -39,6 +38,7 @@ from raftlog.node.results.expected_results import describe_changes
 from raftlog.node.state.replica_state import ReplicaState
 from raftlog.node.state.standing import Standing
 from raftlog.node.table_space import TableSpace
+from raftlog.past.levels import RELEASE_0_5
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.peer.connection_log import OnEvent
 
@@ -533,7 +533,7 @@ class Deployer:
     @property
     def _logs_code(self) -> bool:
         """Whether the log may name code. Behind the level gate, only a switch can give a standby its state."""
-        return self._applier.gate.checks_code and self._state.membership.versions.level >= LOGS_CODE
+        return self._applier.gate.checks_code and self._state.membership.versions.level >= RELEASE_0_5
 
     @property
     def _is_restoring(self) -> bool:

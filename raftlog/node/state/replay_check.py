@@ -13,7 +13,6 @@ from raftlog.core.deployment import Code, Deployment, Evidence
 from raftlog.core.digests import Unreproduced
 from raftlog.core.ids import EntryId, GroupId, Index, Term
 from raftlog.core.persistent_state import Recovered
-from raftlog.core.versions import RECORDS_RESULTS
 from raftlog.machine.applying.faults import ReplayDiffers
 from raftlog.machine.applying.state_parts import AttributeDigest
 from raftlog.machine.result import Kind
@@ -31,6 +30,7 @@ from raftlog.node.results.expected_results import (
     record_of,
 )
 from raftlog.node.state.apply_queue import Applied, ApplyQueue
+from raftlog.past.levels import RELEASE_0_4
 from raftlog.storage.result_log import GroupRecords, Header, ResultRecord, StateRecord
 from raftlog.transport.peer.connection_log import ERROR, OnEvent
 from raftlog.util.log_events import LogEvent
@@ -69,7 +69,7 @@ class ReplayCheck:
         self._queue = queue
         self._applier = applier = queue.applier
         self._on_event = on_event
-        self.is_enabled = self._log.is_enabled and context.level >= RECORDS_RESULTS
+        self.is_enabled = self._log.is_enabled and context.level >= RELEASE_0_4
         self._surroundings = context.surroundings(applier.class_versions.newest)
         self.mismatch: Mismatch | None = None
         """The difference at which the replica has halted, if it has."""
@@ -386,7 +386,7 @@ class ReplayCheck:
 
     def _check_old_entry(self, applied: Applied) -> None:
         entry = applied.entry
-        if entry.term > self._term_at_start or applied.level >= RECORDS_RESULTS:
+        if entry.term > self._term_at_start or applied.level >= RELEASE_0_4:
             self._has_old_entries = False
         elif self._unrecorded_after < entry.index <= self._last_at_start and not self._header.fault:
             kinds = [result.kind for result in applied.results]

@@ -5,12 +5,11 @@ Each sink has up to two values in `raftlog_link_copied`, under its own id.
 """
 
 from raftlog import Database
+from raftlog.past.levels import RELEASE_0_5
 from statemachines.sql.links.columns import TableColumns
 from statemachines.sql.links.tables import has_links
 from statemachines.sql.values import quoted
 
-REPLACED_TABLES_LEVEL = 10
-"""The feature level from which sinks notice that their table was replaced."""
 _TABLE, _FORMER_ROWS = -1, -2
 """The values of `part` for the table's name, and for its row count when it was removed. Sources use parts from 0."""
 
@@ -23,9 +22,9 @@ def watch_table(db: Database, sink: str, table: str) -> None:
 
 def note_removal(db: Database, sql: str) -> None:
     """Store the row count of a watched table that the schema change `sql` is about to drop or rename."""
-    if db.agreed_level < REPLACED_TABLES_LEVEL:
+    if db.agreed_level < RELEASE_0_5:
         return
-    statement = db.classify(sql, level=REPLACED_TABLES_LEVEL)
+    statement = db.classify(sql, level=RELEASE_0_5)
     if not (statement.words[:2] == ("drop", "table") or statement.contains("rename to")) or not has_links(db):
         return
     select = "select source from raftlog_link_copied where part = ? and value = ? collate nocase order by 1"

@@ -16,16 +16,15 @@ from operator import attrgetter
 import msgspec
 
 from raftlog import Database
+from raftlog.past.levels import RELEASE_0_3, RELEASE_0_5
 from statemachines.sql.errors import SqlError
 from statemachines.sql.links.columns import TableColumns
-from statemachines.sql.links.replaced_tables import REPLACED_TABLES_LEVEL, lost_rows, watch_table
+from statemachines.sql.links.replaced_tables import lost_rows, watch_table
 from statemachines.sql.links.tables import LinkError, LinkMoved, has_links
 from statemachines.sql.values import Value, quoted, to_sqlite
 
 MAX_WRITES = 1 << 12
 """The maximum number of writes in one `Delivery`."""
-EXACT_COPIES_LEVEL = 7
-"""The feature level from which a `Delivery` may use `rules`, `replaces` and `defers`. Lower levels ignore them."""
 _ERRORS = (sqlite3.Error, sqlite3.Warning, ValueError, OverflowError)
 
 
@@ -116,13 +115,11 @@ def deliver(db: Database, id: str, delivery: Delivery, now: int) -> int:
     if require_sink(db, id).step != delivery.step:
         raise LinkMoved("another node has gone on with the link")
     _check_table(db, delivery)
-    if db.level >= REPLACED_TABLES_LEVEL and (
-        delivery.writes or delivery.alteration or delivery.accepts_loss
-    ):
+    if db.level >= RELEASE_0_5 and (delivery.writes or delivery.alteration or delivery.accepts_loss):
         if not delivery.accepts_loss and lost_rows(db, id, delivery.table):
             raise LinkMoved(f"the table {delivery.table} was just replaced")
         watch_table(db, id, delivery.table)
-    if db.level < EXACT_COPIES_LEVEL:
+    if db.level < RELEASE_0_3:
         delivery = msgspec.structs.replace(delivery, rules={}, replaces=False, defers=False)
     writes = [
         Write(part, at, delivery.statements[sql], values, delivery.rules.get(sql, Rule()))

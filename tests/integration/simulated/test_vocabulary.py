@@ -7,8 +7,8 @@ import msgspec
 from raftlog import command, encode_call
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP
-from raftlog.core.versions import LOGS_CODE
 from raftlog.machine.result import Kind, Result
+from raftlog.past.levels import RELEASE_0_5
 from tests.support.cluster import (
     TIMEOUT,
     SimulatedCluster,
@@ -45,7 +45,7 @@ def refusal_of_new_command(world: SimulatedCluster, at: int) -> Result | None:
     return node_of(world.hosts[at]).rejections(META_GROUP, [NEW]).get(0)
 
 
-@cluster_test(level=LOGS_CODE - 1)  # a log that names no code
+@cluster_test(level=RELEASE_0_5 - 1)  # a log that names no code
 async def test_a_new_command_is_refused_until_every_node_has_it(world: SimulatedCluster) -> None:
     world.machine = Later
     for host in world.hosts[:2]:

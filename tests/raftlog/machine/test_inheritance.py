@@ -10,11 +10,12 @@ import msgspec
 import pytest
 
 from raftlog import Context, Machine, MachineRefused, check_machine, command, encode_call, query
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC, COMPOSES_STATE, Versions
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import check_restorable, verify_snapshot
 from raftlog.machine.saving.strategy import unsaved_attributes
 from raftlog.machine.saving.stream_format import StreamReader, write_stream
+from raftlog.past.levels import RELEASE_0_2
 from statemachines.counter import Counter
 from statemachines.kv import KeyValue
 from statemachines.lists import Lists
@@ -300,7 +301,7 @@ def machine_chunks(written: list[bytes]) -> list[bytes]:
 
 @pytest.mark.parametrize("make, base", [(Shop, KeyValue), (App, Queue), (All, Queue)])
 def test_snapshots_keep_the_format_of_the_base_until_the_level_rises(make: Any, base: Any) -> None:
-    lived = applier_at_level(make, COMPOSES_STATE - 1)
+    lived = applier_at_level(make, RELEASE_0_2 - 1)
     written = list(lived.write(lived.capture()))
     base_chunks = list(base.write(lived.machine, base.capture(lived.machine)))
     assert machine_chunks(written) == base_chunks
@@ -308,12 +309,12 @@ def test_snapshots_keep_the_format_of_the_base_until_the_level_rises(make: Any, 
     restored = lived.rebuild(written)
     assert (attributes(restored.machine), restored.missing) == (attributes(lived.machine), ())
 
-    risen = applier_at_level(make, COMPOSES_STATE)
+    risen = applier_at_level(make, RELEASE_0_2)
     assert b"raftlog_parts" in machine_chunks(list(risen.write(risen.capture())))[0]
 
 
 def test_a_composed_snapshot_opens_below_its_level() -> None:
-    lived = applier_at_level(Shop, COMPOSES_STATE - 1)
+    lived = applier_at_level(Shop, RELEASE_0_2 - 1)
     view = lived.capture()
     written = write_stream(view.head, (lived.tables.write(view.tables), lived.machine.write(view.machine)))
     restored = lived.rebuild(written)
@@ -321,7 +322,7 @@ def test_a_composed_snapshot_opens_below_its_level() -> None:
 
 
 def test_state_that_an_earlier_release_did_not_save_is_reported() -> None:
-    old = applier_at_level(type("Shop", (KeyValue,), {}), COMPOSES_STATE - 1)
+    old = applier_at_level(type("Shop", (KeyValue,), {}), RELEASE_0_2 - 1)
     assert Applier(Shop).rebuild(old.write(old.capture())).missing == ("orders",)
 
 
@@ -375,7 +376,7 @@ class Tagged(KeyValue):
         self.tags, self.helper = set(), Random(1)
 
 
-@pytest.mark.parametrize("level", [COMPOSES_STATE - 1, COMPOSES_STATE])
+@pytest.mark.parametrize("level", [RELEASE_0_2 - 1, RELEASE_0_2])
 def test_a_subclass_runs_with_a_set_an_unset_attribute_and_one_without_an_encoding(level: int) -> None:
     check_restorable(Tagged)
     lived = Applier(Tagged, versions=Versions(level, Tagged.version))

@@ -10,13 +10,14 @@ import pytest
 
 from raftlog import Context, Machine, MachineError, MachineRefused, check_machine, command, encode_call, query
 from raftlog.core.entry import Command
-from raftlog.core.versions import FILLS_DEFAULTS, LEVEL
+from raftlog.core.versions import LEVEL
 from raftlog.extend import decode_result
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.method import Method
 from raftlog.machine.state_machine import MACHINE
 from raftlog.machine.timer_requests import encode_timer_call
 from raftlog.machine.typed_machine import NO_MATCHING_METHOD
+from raftlog.past.levels import RELEASE_0_3
 
 MISSING: Any = object()
 
@@ -109,7 +110,7 @@ def test_other_wrong_arguments_are_still_rejected(arguments: list[object]) -> No
 
 
 def test_logs_of_earlier_releases_replay_unchanged() -> None:
-    earlier, body = Context(level=FILLS_DEFAULTS - 1), msgspec.msgpack.encode(["note", "a", None, ""])
+    earlier, body = Context(level=RELEASE_0_3 - 1), msgspec.msgpack.encode(["note", "a", None, ""])
     results = [Notes().apply(body, earlier)]
     Notes().apply_run([Command(0, 0, 0, MACHINE, 1, body)] * 2, earlier, results, 2)
     assert results == [NO_MATCHING_METHOD] * 2

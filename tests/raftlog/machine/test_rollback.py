@@ -7,10 +7,11 @@ import aiohttp
 import pytest
 
 from raftlog import Kind, Machine, MachineFault, SqlMachine, command, encode_call, query
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL, REMEMBERS_ROLLBACKS, Versions
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.call_errors import call_error
 from raftlog.machine.result import Result, result_too_large
+from raftlog.past.levels import RELEASE_0_6
 from raftlog.server.services.failures import classify
 from tests.support.cluster import client_of, cluster_test
 from tests.support.logs import Log, numbered, open_session
@@ -79,7 +80,7 @@ class RaisesAfterCommit(InSql):
         raise KeyError("late")
 
 
-@pytest.mark.parametrize("level", [REMEMBERS_ROLLBACKS - 1, COMMANDS_ARE_ATOMIC - 1, LEVEL])
+@pytest.mark.parametrize("level", [RELEASE_0_6 - 1, COMMANDS_ARE_ATOMIC - 1, LEVEL])
 @pytest.mark.parametrize("machine", [Plain, SavesItself, Atomic, InSql, RaisesAfterCommit])
 def test_only_commands_without_a_change_count_as_rolled_back(machine, level):
     log, applier = Log(), Applier(machine, versions=Versions(level))
@@ -92,7 +93,7 @@ def test_only_commands_without_a_change_count_as_rolled_back(machine, level):
 
     (restored := Applier(machine)).restore(list(applier.write(applier.capture())))
     assert restored.apply(log.entry(*commands)) == results
-    assert restored.rolled_back == (expected if level >= REMEMBERS_ROLLBACKS else ())
+    assert restored.rolled_back == (expected if level >= RELEASE_0_6 else ())
     restored.apply(log.entry(commands[1]))
     assert not restored.rolled_back
 

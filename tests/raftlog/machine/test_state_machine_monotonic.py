@@ -1,11 +1,12 @@
 """`Context.monotonic` leaves out the time between two leaders, so that a wrong clock ends no lease."""
 
-from raftlog.core.versions import KEEPS_TIME, Versions
+from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.calls import encode_call
 from raftlog.machine.method import command
 from raftlog.machine.state_machine import Context
 from raftlog.machine.typed_machine import Machine
+from raftlog.past.levels import RELEASE_0_2
 from statemachines.lock import Lease, Locks
 from tests.support.logs import Log, feed, sessionless, value_of
 
@@ -43,7 +44,7 @@ def test_monotonic_time_stops_between_two_leaders() -> None:
 
 def test_monotonic_is_log_time_at_earlier_feature_levels() -> None:
     """So times that earlier releases have stored go on to mean the same."""
-    log, applier = Log(), Applier(Watch, versions=Versions(KEEPS_TIME - 1, 1))
+    log, applier = Log(), Applier(Watch, versions=Versions(RELEASE_0_2 - 1, 1))
     entries = [log.entry(READ, step=DAY, term=term) for term in (1, 2)]
     assert [value_of(result) for [result] in feed(applier, entries)] == [each.log_time for each in entries]
     applier.apply(log.rise(term=2))

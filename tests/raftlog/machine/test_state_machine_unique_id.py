@@ -5,7 +5,7 @@ from itertools import product
 import pytest
 
 from raftlog import Context, Machine, check_machine, command
-from raftlog.core.versions import HAS_UNIQUE_IDS
+from raftlog.past.levels import RELEASE_0_4
 
 
 class Tickets(Machine):
@@ -37,4 +37,4 @@ def test_replicas_agree():
 
 def test_an_id_needs_all_members_to_know_the_property():
     with pytest.raises(RuntimeError, match="upgrade all"):
-        Tickets().issue(Context(level=HAS_UNIQUE_IDS - 1))
+        Tickets().issue(Context(level=RELEASE_0_4 - 1))

@@ -9,12 +9,13 @@ from unittest.mock import patch
 import pytest
 
 from raftlog import CallFailed, Machine, Table, command, query
-from raftlog.core.versions import LEVEL, SHARES_TABLES
+from raftlog.core.versions import LEVEL
 from raftlog.machine.atomic.rows import Rows
 from raftlog.machine.saving import scratch_space
 from raftlog.node import disk_health
 from raftlog.node.conditions import Notice, Problem
 from raftlog.node.snapshots import disk_pressure
+from raftlog.past.levels import RELEASE_0_6
 from raftlog.storage import DiskFull
 from raftlog.storage.snapshots.writer import SnapshotWriter
 from raftlog.testing.server import SimPorts
@@ -76,7 +77,7 @@ def conditions(host):
     return {each.name for each in node_of(host).report.conditions()}
 
 
-@pytest.mark.parametrize("level", [SHARES_TABLES - 1, LEVEL])
+@pytest.mark.parametrize("level", [RELEASE_0_6 - 1, LEVEL])
 @pytest.mark.parametrize("has_snapshot", [False, True])
 def test_a_replay_needs_no_more_space_than_the_rows(level, has_snapshot, disk, monkeypatch):
     monkeypatch.setattr(scratch_space, "MAX_OVERFLOW_BYTES", 12_000)
@@ -148,7 +149,7 @@ async def test_applying_waits_for_the_snapshot_that_frees_space_unless_that_fail
         editing.result()
 
 
-@pytest.mark.parametrize("level", [SHARES_TABLES - 1, LEVEL])
+@pytest.mark.parametrize("level", [RELEASE_0_6 - 1, LEVEL])
 def test_a_failed_first_snapshot_keeps_no_file_on_a_disk_that_is_short_of_space(level):
     views, sizes, view, write = weakref.WeakSet(), [], Rows.view, SnapshotWriter.write
 

@@ -1,6 +1,6 @@
 """A command may hold mistyped values as in plain Python, and fails only if it leaves one in the state.
 
-`MistypedFields` judges that at the feature level `JUDGES_FINAL_STATE`, and the commit does at later levels.
+`MistypedFields` judges that at the feature level `RELEASE_0_6`, and the commit does at later levels.
 """
 
 import copy
@@ -21,9 +21,10 @@ from pydantic import BaseModel
 
 from jepsen_like.user.monitored_machine import monitored_machines
 from raftlog import Context, Machine, Table, check_machine, command, encode_call
-from raftlog.core.versions import JUDGES_FINAL_STATE, LEVEL
+from raftlog.core.versions import LEVEL
 from raftlog.machine.result import Kind
 from raftlog.past import mistyped_fields
+from raftlog.past.levels import RELEASE_0_6
 from tests.raftlog.machine.applying.records import CheckedReplica, Declined, Line, Order, Price, Row
 from tests.support.logs import sessionless
 
@@ -125,7 +126,7 @@ class AtomicShop(Shop, atomic=True):
 
 
 class Node(CheckedReplica):
-    def __init__(self, machine=Shop, level=JUDGES_FINAL_STATE):
+    def __init__(self, machine=Shop, level=RELEASE_0_6):
         super().__init__(machine, level)
 
     def run(self, script):
@@ -138,7 +139,7 @@ def blamed_line(error):
     ).strip()
 
 
-each_level = pytest.mark.parametrize("level", [JUDGES_FINAL_STATE, LEVEL])
+each_level = pytest.mark.parametrize("level", [RELEASE_0_6, LEVEL])
 
 
 @each_level
@@ -151,7 +152,7 @@ def test_a_command_acts_as_in_plain_python_unless_it_leaves_a_mistyped_value(mac
         plain, body = Shop(), encode_call(Shop.shuffle, kind, seed)
         setattr(plain, kind, copy.deepcopy(before := copy.deepcopy(getattr(node.state, kind))))
         # At this level, nothing checks or undoes the changes of a plain instance.
-        expected = plain.apply(body, Context(level=JUDGES_FINAL_STATE))
+        expected = plain.apply(body, Context(level=RELEASE_0_6))
         result = node.call(Shop.shuffle, kind, seed)
         left = before if is_atomic and expected.kind is Kind.ERROR else getattr(plain, kind)
         if all(type(each.cents + each.tax) is int for each in left.values()):
@@ -205,7 +206,7 @@ def test_corrected_values_and_scratch_copies_need_no_search(level, monkeypatch):
 
 @each_level
 def test_earlier_levels_fail_in_the_line(level):
-    node = Node(level=JUDGES_FINAL_STATE - 1)
+    node = Node(level=RELEASE_0_6 - 1)
     assert [node.run(rounded), node.run(previewed)] == [Kind.FAULT] * 2
     node.applier.apply(node.log.rise(level=level))
     assert node.run(rounded) is Kind.OK
@@ -432,7 +433,7 @@ def test_a_migration_is_judged_by_the_new_state(container, correct, level):
             self.sales[0] = sale = copy.copy(old.orders[0])
             sale.cents = correct(sale.cents)
 
-    node = Node(Next, level=JUDGES_FINAL_STATE - 1)
+    node = Node(Next, level=RELEASE_0_6 - 1)
     node.applier.apply(node.log.rise(level=level, version=2))
     if correct is round:
         assert node.state.sales[0].cents == 850

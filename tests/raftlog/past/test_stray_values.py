@@ -5,8 +5,9 @@ from typing import TypedDict
 import pytest
 
 from raftlog import Machine, command
-from raftlog.core.versions import JUDGES_FINAL_STATE, LEVEL
+from raftlog.core.versions import LEVEL
 from raftlog.machine.result import Kind
+from raftlog.past.levels import RELEASE_0_6
 from raftlog.past.stray_values import StrayValues
 from tests.raftlog.machine.applying.records import CheckedReplica, Order, Price, Row
 
@@ -61,7 +62,7 @@ class Ledger(Machine):
         "self.members.add(x)",
     ],
 )
-@pytest.mark.parametrize("level", [JUDGES_FINAL_STATE, LEVEL])
+@pytest.mark.parametrize("level", [RELEASE_0_6, LEVEL])
 def test_a_stray_value_fails_the_command_and_is_undone(statement, ending, level):
     before = (node := CheckedReplica(Ledger, level)).snapshot()
     assert node.call(Ledger.spread, statement, ending).kind is Kind.FAULT
@@ -73,7 +74,7 @@ def test_a_stray_value_fails_the_command_and_is_undone(statement, ending, level)
     "value, left, text", [("x", 2.75, "has no known earlier"), ("str(x)", "2.75", "has no known earlier")]
 )
 def test_a_fault_reports_values_outside_the_sample(ending, value, left, text):
-    (node := CheckedReplica(Ledger, JUDGES_FINAL_STATE)).call(
+    (node := CheckedReplica(Ledger, RELEASE_0_6)).call(
         Ledger.spread, f"self.many[20].tax = {value}; self.total = 8", ending
     )
     assert (node.state.many[20].tax, node.state.total) == (left, 8)
@@ -90,7 +91,7 @@ def test_a_commit_needs_no_sample(value):
 
 
 def test_each_command_has_its_own_sample():
-    node = CheckedReplica(Ledger, JUDGES_FINAL_STATE)
+    node = CheckedReplica(Ledger, RELEASE_0_6)
     node.call(Ledger.spread, "self.total = 8", "scratch")
     node.call(Ledger.spread, "self.total = x; self.long += [x, 1]", "scratch")
     assert (node.state.total, node.state.long[39:]) == (8, [39, 1])
@@ -98,13 +99,13 @@ def test_each_command_has_its_own_sample():
 
 def test_a_correct_command_needs_no_search_and_is_not_blamed_for_older_values(monkeypatch):
     monkeypatch.delattr(StrayValues, "remove")
-    node = CheckedReplica(Ledger, JUDGES_FINAL_STATE)
+    node = CheckedReplica(Ledger, RELEASE_0_6)
     node.state.total = node.state.many[20].tax = 0.5
     assert node.call(Ledger.spread, "self.long.append(round(x))", "scratch").kind is Kind.OK
 
 
 def test_a_fault_keeps_what_earlier_commands_have_stored():
-    state = (node := CheckedReplica(Ledger, JUDGES_FINAL_STATE)).state
+    state = (node := CheckedReplica(Ledger, RELEASE_0_6)).state
     state.many, state.members = {0.5: Row(), **state.many}, {0.5, *range(40)}
     state.many[20].tax = 0.5
     assert node.call(Ledger.spread, "pass", "crash").kind is Kind.FAULT

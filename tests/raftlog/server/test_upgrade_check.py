@@ -28,9 +28,9 @@ from raftlog.core.ids import META_GROUP
 from raftlog.core.membership import Membership
 from raftlog.core.placement import Placement
 from raftlog.core.settings import Settings
-from raftlog.core.versions import LOGS_CODE
 from raftlog.machine.calls import encode_call
 from raftlog.node.skipped_checks import SkippedChecks
+from raftlog.past.levels import RELEASE_0_5
 from raftlog.server import Address, CannotServe, Server
 from raftlog.server.http_app import why_not_ready
 from raftlog.server.upgrade_check import MachineCheck, UpgradeChecks
@@ -46,7 +46,7 @@ from tests.support.stray_files import leave_system_files, litter
 pytestmark = pytest.mark.real
 
 Edit = Callable[..., ModuleType]
-UNNAMED = {"level": LOGS_CODE - 1}
+UNNAMED = {"level": RELEASE_0_5 - 1}
 """The options of a node whose log names no code, so that a changed class replays old commands."""
 
 

@@ -6,8 +6,9 @@ from random import Random
 import pytest
 
 from raftlog import SqlMachine, command, encode_call
-from raftlog.core.versions import IGNORES_STATEMENT_CACHE, LEVEL, Versions
+from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
+from raftlog.past.levels import RELEASE_0_5
 from tests.support.logs import Log, sessionless
 
 TABLE = "create table a (id integer primary key, b)"
@@ -115,7 +116,7 @@ def test_a_statement_whose_table_is_gone_fails_in_the_same_way(form) -> None:
 
 def test_earlier_levels_answer_as_their_releases_did() -> None:
     """Below the feature level of the fix, a cached statement must still succeed, because old logs recorded that."""
-    assert first_difference(after_drop("no rows"), IGNORES_STATEMENT_CACHE - 1) is not None
+    assert first_difference(after_drop("no rows"), RELEASE_0_5 - 1) is not None
 
 
 @pytest.mark.parametrize("form", PARAMETERS)

@@ -8,9 +8,8 @@ from typing import Any
 import pytest
 
 from raftlog import Context, SqlMachine, check_machine, command, encode_call, query
-from raftlog.core.versions import DROPS_DATE_TRIGGERS
 from raftlog.machine.applying.applier import Applier
-from raftlog.sqlite.authorizer import SAME_ON_ALL_BUILDS_LEVEL
+from raftlog.past.levels import RELEASE_0_2, RELEASE_0_5
 from raftlog.sqlite.errors import NotReplicable
 from tests.support.logs import Log, sessionless
 
@@ -158,7 +157,7 @@ def test_a_table_with_an_index_on_dates_can_be_dropped_or_renamed(definition: st
     for script in (TABLE, *definition.split(";")):
         machine.run(at(AT), sql=script)
     with pytest.raises(sqlite3.OperationalError, match="no such trigger"):  # as old logs have recorded
-        machine.run(at(AT, level=DROPS_DATE_TRIGGERS - 1), sql=change)
+        machine.run(at(AT, level=RELEASE_0_5 - 1), sql=change)
     for script in (change, TABLE, "insert into visits (at) values ('now')"):
         machine.run(at(AT), sql=script)
     if "old" in change:
@@ -178,8 +177,8 @@ def test_earlier_feature_levels_keep_the_rules_of_their_releases() -> None:
     machine = Plain()
     machine.run(at(AT), sql=TABLE)
     with pytest.raises(sqlite3.OperationalError, match="non-deterministic functions prohibited"):
-        machine.run(at(AT, level=SAME_ON_ALL_BUILDS_LEVEL - 1), sql=INDEXES[0])
-    machine.run(at(AT, level=SAME_ON_ALL_BUILDS_LEVEL), sql=INDEXES[0])
+        machine.run(at(AT, level=RELEASE_0_2 - 1), sql=INDEXES[0])
+    machine.run(at(AT, level=RELEASE_0_2), sql=INDEXES[0])
 
 
 class Values(SqlMachine):

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from raftlog import Context, encode_call
-from raftlog.core.versions import DROPS_EXPIRED_DATA
+from raftlog.past.levels import RELEASE_0_5
 from statemachines.sql import Sql, Statement
 from tests.statemachines.sql.in_process_client import LocalClient
 
@@ -35,7 +35,7 @@ def test_rows_indexes_and_confirmed_changes_leave_nothing(
     run(client, f"insert into t values (1, 'a'), (2, '{SECRET * repeats}')", removal)
     assert has_secret(client)
     position = client.call(Sql.changes, "mailer", 0).position
-    client.machine.apply(encode_call(Sql.confirm, "mailer", position), Context(level=DROPS_EXPIRED_DATA - 1))
+    client.machine.apply(encode_call(Sql.confirm, "mailer", position), Context(level=RELEASE_0_5 - 1))
     assert has_secret(client), "old logs must lead to the same state"
     client.call(Sql.confirm, "mailer", position)
     assert not has_secret(client)

@@ -14,11 +14,12 @@ from raftlog.core.entry import NEW_HISTORY, EntryKind
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import ClusterId
 from raftlog.core.membership import Membership, encode_membership
-from raftlog.core.versions import BEGINS_HISTORY, LEVEL, Versions
+from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import FaultReport
 from raftlog.machine.builtin.groups import may_be_removed_name
 from raftlog.machine.calls import decode_result
+from raftlog.past.levels import RELEASE_0_3
 from raftlog.testing.network import NetworkConditions
 from statemachines.kv import Changed, HistoryLimits, KeyValue, Mismatch, NotKept
 from statemachines.kv.watch import Watch
@@ -90,7 +91,7 @@ async def test_fencing_tokens_keep_rising_after_restores(old: SimulatedCluster, 
 
 
 @pytest.mark.medium
-@cluster_test(machine=Locks, level=BEGINS_HISTORY - 1)
+@cluster_test(machine=Locks, level=RELEASE_0_3 - 1)
 async def test_fencing_tokens_keep_rising_after_restores_from_an_earlier_release(
     old: SimulatedCluster, tmp_path: Path
 ) -> None:
@@ -308,17 +309,17 @@ def test_sql_machine_may_write_when_a_history_begins() -> None:
 
 
 def test_history_does_not_begin_while_members_of_earlier_releases_would_miss_it() -> None:
-    begin_history(applier := Applier(Locks, versions=Versions(BEGINS_HISTORY - 1)))
+    begin_history(applier := Applier(Locks, versions=Versions(RELEASE_0_3 - 1)))
     assert isinstance(applier.machine, Locks)
     assert applier.machine.issued == 0
 
 
 @pytest.mark.parametrize("entries, begins", [(2, True), (1_000, False)])
 def test_upgrade_long_after_a_restore_begins_no_history(entries: int, begins: bool) -> None:
-    applier, log = Applier(Locks, versions=Versions(BEGINS_HISTORY - 1)), Log()
+    applier, log = Applier(Locks, versions=Versions(RELEASE_0_3 - 1)), Log()
     for _ in range(entries + 1):
         applier.apply(log._seal(EntryKind.NO_OP, b"", 1, 0))
-    raised = Membership(versions=Versions(BEGINS_HISTORY), restored_at=1)
+    raised = Membership(versions=Versions(RELEASE_0_3), restored_at=1)
     applier.apply(log._seal(EntryKind.MEMBERSHIP, encode_membership(raised), 1, 0))
     assert isinstance(applier.machine, Locks)
     assert (applier.machine.issued > 0) == begins

@@ -12,8 +12,9 @@ from raftlog.archive.files.archive_files import ArchiveFiles
 from raftlog.archive.files.format import SnapshotInfo
 from raftlog.core.deployment import Code
 from raftlog.core.ids import META_GROUP
-from raftlog.core.versions import LEVEL, LOGS_CODE, Versions
+from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.code.sources import sources_of
+from raftlog.past.levels import RELEASE_0_5
 from raftlog.testing.codes import SimCodes
 from tests.raftlog.archive.sim_archivers import SECOND, archiving, count, counted, damage_in
 from tests.support.cluster import SimulatedCluster, cluster_test
@@ -49,7 +50,7 @@ class NextTally(Tally):
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("level", [LEVEL, LOGS_CODE - 1])
+@pytest.mark.parametrize("level", [LEVEL, RELEASE_0_5 - 1])
 def test_the_first_moments_are_archived_after_an_upgrade_if_the_log_names_their_code(
     level, tmp_path, monkeypatch
 ):
@@ -72,5 +73,5 @@ def test_the_first_moments_are_archived_after_an_upgrade_if_the_log_names_their_
             pass
 
     archive_after_an_upgrade()
-    with nullcontext() if level >= LOGS_CODE else pytest.raises(NotArchived):
+    with nullcontext() if level >= RELEASE_0_5 else pytest.raises(NotArchived):
         assert [counted(Archive(tmp_path), moment) for moment, _ in moments] == [1, 2]

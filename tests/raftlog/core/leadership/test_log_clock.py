@@ -13,7 +13,8 @@ from raftlog.core.quorum import Quorum
 from raftlog.core.settings import Settings
 from raftlog.core.state.wall_clocks import WallClocks
 from raftlog.core.status import ClockOffset
-from raftlog.core.versions import KEEPS_TIME, LEVEL, Versions
+from raftlog.core.versions import LEVEL, Versions
+from raftlog.past.levels import RELEASE_0_2
 from tests.golden.harness.cluster import WALL, ScriptedCluster
 
 SECOND: Micros = 1_000_000
@@ -157,7 +158,7 @@ def test_small_lags_are_stepped_rarely_and_large_lags_promptly() -> None:
 
 
 def test_log_time_does_not_step_while_durations_would_count_the_step() -> None:
-    cluster = elect_n1(-HOUR, level=KEEPS_TIME - 1)
+    cluster = elect_n1(-HOUR, level=RELEASE_0_2 - 1)
     set_clocks(cluster, 0)
     cluster.wait(10 * SECOND)
     assert (log_time_error(cluster), term(cluster)) == (-HOUR, 1)

@@ -6,8 +6,9 @@ from uuid import UUID, uuid4
 import pytest
 
 from raftlog import Machine, MachineRefused, Table
-from raftlog.core.versions import CHECKS_MIGRATED_VALUES, LEVEL
+from raftlog.core.versions import LEVEL
 from raftlog.machine.applying.class_versions import ClassVersions
+from raftlog.past.levels import RELEASE_0_6
 
 OldOrder, Order = (make_dataclass("Order", [("customer", str)]) for _ in range(2))
 FORMS = pytest.mark.parametrize("form", ["plain", "atomic", "table"])
@@ -52,7 +53,7 @@ def test_a_forgotten_container_fails_unless_it_was_empty_or_the_log_is_older(for
     with pytest.raises(MachineRefused, match=r"Shop\.orders would lose its content"):
         migrated(form, migrate, orders=orders(form))
     assert not migrated(form, migrate, orders=orders(form), is_filled=False).orders
-    assert not migrated(form, migrate, orders=orders(form), level=CHECKS_MIGRATED_VALUES - 1).orders
+    assert not migrated(form, migrate, orders=orders(form), level=RELEASE_0_6 - 1).orders
 
 
 @FORMS

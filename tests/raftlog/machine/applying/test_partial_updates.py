@@ -15,7 +15,7 @@ import pytest
 from pydantic import BaseModel
 
 from raftlog import Machine, command, encode_call, query
-from raftlog.core.versions import CHECKS_UPDATES, JUDGES_FINAL_STATE, LEVEL, Versions
+from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import verify_snapshot
 from raftlog.machine.calls import decode_result
@@ -24,6 +24,7 @@ from raftlog.machine.result import Kind
 from raftlog.machine.values.codec import Mismatch
 from raftlog.machine.values.field_values import FieldType
 from raftlog.machine.values.type_tree import type_tree
+from raftlog.past.levels import RELEASE_0_5, RELEASE_0_6
 from tests.support.logs import Log, sessionless
 
 
@@ -172,7 +173,7 @@ class Node:
         return b"".join(self.state.write(self.state.capture()))
 
 
-each_level = pytest.mark.parametrize("level", [JUDGES_FINAL_STATE, LEVEL])
+each_level = pytest.mark.parametrize("level", [RELEASE_0_6, LEVEL])
 
 
 @each_level
@@ -185,7 +186,7 @@ def test_a_dict_becomes_the_declared_class(way, level):
 
 
 @pytest.mark.parametrize("way", WAYS)
-@pytest.mark.parametrize("level", [CHECKS_UPDATES, JUDGES_FINAL_STATE, LEVEL])
+@pytest.mark.parametrize("level", [RELEASE_0_5, RELEASE_0_6, LEVEL])
 def test_an_incomplete_dict_fails_with_its_line_or_place_and_changes_nothing(way, level):
     node = Node(level)
     before = node.snapshot()
@@ -195,9 +196,9 @@ def test_an_incomplete_dict_fails_with_its_line_or_place_and_changes_nothing(way
     words = f"{place}.address cannot hold {{'city'" if level == LEVEL else ".address cannot hold this value"
     assert words in str(fault.cause)
     assert "missing required field `street`" in str(fault.cause)
-    if level == CHECKS_UPDATES:
+    if level == RELEASE_0_5:
         assert "update" in [frame.name for frame in traceback.extract_tb(fault.cause.__traceback__)]
-    elif level == JUDGES_FINAL_STATE:
+    elif level == RELEASE_0_6:
         assert "test_partial_updates.py line" in str(fault.cause)
     assert node.snapshot() == before
 
@@ -254,8 +255,8 @@ def test_a_class_converts_its_own_values_first(level):
 @pytest.mark.parametrize(
     "given, level",
     [
-        *product([{"name": "bob"}, {"address": BERGEN}], [JUDGES_FINAL_STATE, LEVEL]),
-        ({"name": None}, JUDGES_FINAL_STATE),
+        *product([{"name": "bob"}, {"address": BERGEN}], [RELEASE_0_6, LEVEL]),
+        ({"name": None}, RELEASE_0_6),
     ],
 )
 def test_a_patch_changes_only_the_given_fields(method, given, level):
@@ -285,7 +286,7 @@ def test_a_patch_cannot_store_none_against_an_annotation(method):
 
 
 def test_commands_of_earlier_levels_and_other_code_are_not_checked():
-    node = Node(CHECKS_UPDATES - 1)
+    node = Node(RELEASE_0_5 - 1)
     assert (
         node.apply(encode_call(Users.update, "model_copy", {"address": {"city": "Bergen"}})).kind is Kind.OK
     )

@@ -19,11 +19,12 @@ from sortedcontainers import SortedDict, SortedList
 
 from raftlog import Context, Event, Machine, Table, TableLimitExceeded, command, query
 from raftlog.checks.detectors.key_access import watching_keys
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC, HAS_SAVEPOINTS
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC
 from raftlog.machine.atomic import limits, savepoints
 from raftlog.machine.calls import encode_call
 from raftlog.machine.event import EventBuffer
 from raftlog.machine.result import Kind
+from raftlog.past.levels import RELEASE_0_6
 
 
 class Undo(Exception):
@@ -473,7 +474,7 @@ def test_a_block_that_cannot_roll_back_does_not_start():
     with pytest.raises(TypeError, match=f"need feature level {COMMANDS_ARE_ATOMIC}"):
         in_command(Runner(), work, reused)
     with pytest.raises(RuntimeError, match="upgrade all its members"):
-        in_command(Shop(), work, Context(level=HAS_SAVEPOINTS - 1))
+        in_command(Shop(), work, Context(level=RELEASE_0_6 - 1))
     WORK.append(work)
     with pytest.raises(RuntimeError, match="migration"):
         Migrated()._succeed(Shop())

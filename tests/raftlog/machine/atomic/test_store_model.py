@@ -9,10 +9,11 @@ from jepsen_like.sim.machines.shelf_model import ShelfModel, outcome_of
 from jepsen_like.sim.machines.shelves import Shelves, Step
 from jepsen_like.sim.node.disks.table_files import damage_records, small_buffers
 from raftlog import Context, MachineError
-from raftlog.core.versions import LEVEL, STORES_WHOLE_ROWS
+from raftlog.core.versions import LEVEL
 from raftlog.extend import LocalFailure
 from raftlog.machine.atomic.store import store_of
 from raftlog.machine.calls import decode_result, encode_call
+from raftlog.past.levels import RELEASE_0_6
 
 
 def checked_machine(commands: int, level: int = LEVEL) -> Shelves:
@@ -35,7 +36,7 @@ def checked_machine(commands: int, level: int = LEVEL) -> Shelves:
 
 def test_programs_and_a_snapshot_match_the_model() -> None:
     with small_buffers(Counter()):
-        checked_machine(150, STORES_WHOLE_ROWS - 1)
+        checked_machine(150, RELEASE_0_6 - 1)
         machine, restored = checked_machine(150), Shelves()
         restored.restore(machine.write(machine.capture()), machine.version)
         assert [restored.read_shelf(key) for key in "ab"] == [machine.read_shelf(key) for key in "ab"]

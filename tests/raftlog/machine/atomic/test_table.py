@@ -10,9 +10,9 @@ from dataclasses import dataclass, field
 import pytest
 
 from raftlog import Context, Machine, Table, TableLimitExceeded, command, query
-from raftlog.core.versions import COPIES_TABLES
 from raftlog.machine.atomic import limits
 from raftlog.machine.calls import decode_result, encode_call
+from raftlog.past.levels import RELEASE_0_6
 
 
 @dataclass
@@ -222,7 +222,7 @@ def test_merged_rows_can_be_assigned():
 def test_a_copy_has_a_limit_and_needs_its_feature_level(way, monkeypatch):
     shop = merger()
     with pytest.raises(AttributeError if way == "copy" else TypeError):
-        shop.apply(encode_call(Merger.merge, way), Context(level=COPIES_TABLES - 1))
+        shop.apply(encode_call(Merger.merge, way), Context(level=RELEASE_0_6 - 1))
     monkeypatch.setattr(limits, "MAX_CHANGED_BYTES", 400)
     with pytest.raises(TableLimitExceeded, match=r"a copy of Merger\.orders .* loop over"):
         decode_result(Merger.merge, shop.apply(encode_call(Merger.merge, way), Context()))

@@ -10,8 +10,9 @@ import pydantic
 import pytest
 
 from raftlog import Context, Machine, Table, command, encode_call
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL, STORES_WHOLE_ROWS
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
 from raftlog.machine.atomic.value_codec import ValueCodec
+from raftlog.past.levels import RELEASE_0_6
 
 
 @dataclass
@@ -161,7 +162,7 @@ class Bills(Machine):
     ],
 )
 def test_a_change_of_what_a_hook_sets_is_rejected_except_in_old_logs(statement, name, assigns, count, caplog):
-    for level in (STORES_WHOLE_ROWS - 1, COMMANDS_ARE_ATOMIC - 1, LEVEL):
+    for level in (RELEASE_0_6 - 1, COMMANDS_ARE_ATOMIC - 1, LEVEL):
         (machine := Bills()).rows.update((key, [Bill()]) for key in range(count))
         message = rf"Bills\.rows.*Bill\.{name} is no field.*annotate it"
         with pytest.raises(TypeError, match=message) if name and level == LEVEL else nullcontext():

@@ -18,14 +18,7 @@ from raftlog import (
 from raftlog.core.deployment import Deployment
 from raftlog.core.entry import Command, CommandId, EntryKind
 from raftlog.core.ids import EntryId
-from raftlog.core.versions import (
-    COMMANDS_ARE_ATOMIC,
-    HAS_TIMERS,
-    KEEPS_DATES,
-    LEVEL,
-    TIMERS_WAIT_FOR_SPACE,
-    Versions,
-)
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, KEEPS_DATES, LEVEL, TIMERS_WAIT_FOR_SPACE, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import FaultReport
 from raftlog.machine.applying.state_digests import state_digest
@@ -33,6 +26,7 @@ from raftlog.machine.atomic.limits import MAX_KEY_BYTES
 from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.builtin.timer_table import TICK, Timers, command_to_fire
 from raftlog.machine.state_machine import SESSIONS, TIMERS
+from raftlog.past.levels import RELEASE_0_2
 from tests.raftlog.machine.timer_machines import Alarms
 from tests.support.logs import Log, feed, open_session, sessionless
 
@@ -276,7 +270,7 @@ def test_replicas_whose_timers_differ_have_other_digests() -> None:
 
 
 def test_no_timer_is_set_before_all_members_know_timers() -> None:
-    log, applier = Log(), Applier(Alarms, versions=Versions(HAS_TIMERS - 1))
+    log, applier = Log(), Applier(Alarms, versions=Versions(RELEASE_0_2 - 1))
     resume = sessionless(encode_call(Timers.resume), machine=TIMERS)
     assert applier.checks.explain_rejection(resume) is not None
     setting = call(Alarms.set, "tea", 0)

@@ -8,10 +8,10 @@ import pytest
 from pydantic import BaseModel
 
 from raftlog import Context, Machine, check_machine, command, encode_call, query
-from raftlog.core.versions import LIMITS_CACHES
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import live_difference
 from raftlog.machine.calls import decode_result
+from raftlog.past.levels import RELEASE_0_5
 from statemachines.kv import KeyValue
 from tests.support.logs import Log, Replica, sessionless
 
@@ -169,7 +169,7 @@ def test_queries_share_a_value_until_the_next_command():
 
 
 def test_commands_of_earlier_levels_keep_their_results():
-    replica = Replica(Counted, level=LIMITS_CACHES - 1)
+    replica = Replica(Counted, level=RELEASE_0_5 - 1)
     assert [call(replica, Counted.fill, key) for key in "ab"] == [1, 1]
     replica.applier.apply(replica.log.rise())
     assert call(replica, Counted.fill, "c") == 3

@@ -6,7 +6,7 @@ from typing import ClassVar
 
 from raftlog import Context, Event, Machine, command, query
 from raftlog.core.ids import META_GROUP
-from raftlog.core.versions import LOGS_CODE
+from raftlog.past.levels import RELEASE_0_5
 from tests.support.cluster import client_of, node_of, run_cluster
 from tests.support.polling import until
 from tests.support.scenarios import simulated
@@ -61,7 +61,7 @@ class Reworded(Till):
 
 def _run_till(scenario, **options) -> None:
     async def begin(world) -> None:
-        if world.level >= LOGS_CODE:
+        if world.level >= RELEASE_0_5:
             await until(lambda: all(deployer_of(host).deployment for host in world.founders), 30)
         await scenario(world)
 

@@ -5,8 +5,8 @@ from msgspec.structs import replace
 
 from raftlog.core.deployment import RELEASE, CodeReport, Stage
 from raftlog.core.membership import Member, Membership
-from raftlog.core.versions import NAMES_ENVIRONMENT
 from raftlog.node.deploying.candidates import choose_code, named_anew, with_admitted_hosts
+from raftlog.past.levels import RELEASE_0_6
 from tests.support.codes import code_named
 
 QUORUM = Membership.of_voters([Member(id, f"n{id}", f"n{id}:1", f"n{id}:1") for id in (1, 2, 3)]).quorum
@@ -36,7 +36,7 @@ def test_hosts_differ_only_for_a_known_reason(part, reason):
     is_due = {"none": False, "settings flag": is_module, "earlier release": not is_module}.get(reason, True)
     is_due &= part != RELEASE
     in_force = replace(IN_FORCE, per_host=(part,)) if reason == "recorded" and is_due else IN_FORCE
-    in_force = in_force.at_level(NAMES_ENVIRONMENT - (reason == "earlier release"))
+    in_force = in_force.at_level(RELEASE_0_6 - (reason == "earlier release"))
     named, fields = (
         (part,) * (reason == "named"),
         {"is_founder": reason == "founder", "may_differ": "flag" in reason},
@@ -78,6 +78,6 @@ def test_only_a_library_that_nobody_has_named_stops_belonging_to_the_hosts(part,
 def test_a_code_has_its_former_identity_until_the_log_names_environments():
     former = code_named("Unread")
     code = replace(code_named("Read", {"money": "1"}, app=1), former=former)
-    assert code.at_level(NAMES_ENVIRONMENT - 1) == former
+    assert code.at_level(RELEASE_0_6 - 1) == former
     assert [code.may_run(each) for each in (former, replace(former, environment=()))] == [True, False]
     assert named_anew(former, {1: code}, 1) == replace(code, former=None)

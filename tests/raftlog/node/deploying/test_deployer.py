@@ -11,10 +11,11 @@ from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.backup.restore import restore
 from raftlog.core.deployment import Stage
 from raftlog.core.entry import Command
-from raftlog.core.versions import LEVEL, LOGS_CODE
+from raftlog.core.versions import LEVEL
 from raftlog.extend import decode_result
 from raftlog.machine.event import BEGINNING
 from raftlog.machine.state_machine import MACHINE
+from raftlog.past.levels import RELEASE_0_5
 from raftlog.testing.network import NetworkConditions
 from raftlog.testing.offload import InlineOffload
 from raftlog.transport.client.consistency import Level
@@ -325,7 +326,7 @@ async def test_a_helper_whose_surroundings_have_changed_hands_over_no_state(worl
     assert node_of(leader_of(world)).replica(0).applier.machine.taxes == 0
 
 
-@till_test(level=LOGS_CODE - 1)
+@till_test(level=RELEASE_0_5 - 1)
 async def test_an_upgraded_cluster_names_its_code_once_all_members_agree(world):
     await pay(world)
     assert deployer_of(world.hosts[0]).deployment is None
@@ -407,7 +408,7 @@ async def test_a_standby_without_a_state_still_learns_the_current_group_list(wor
     assert [group.name for group in node_of(outdated).machines.listed.groups] == ["counter"]
 
 
-@till_test(level=LOGS_CODE - 1)
+@till_test(level=RELEASE_0_5 - 1)
 async def test_digests_from_before_the_log_has_named_other_code_are_dropped(world):
     """Two standbys compare their digests, and would report a divergence."""
     await pay(world)

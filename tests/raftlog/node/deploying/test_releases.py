@@ -19,13 +19,14 @@ from raftlog.admin.values import LogRequest
 from raftlog.core.deployment import RELEASE, Code, Marked, Stage, record_in
 from raftlog.core.membership_change import AddLearner, Remove
 from raftlog.core.roles.follower import Follower
-from raftlog.core.versions import LEVEL, NAMES_ENVIRONMENT
+from raftlog.core.versions import LEVEL
 from raftlog.machine.event import BEGINNING
 from raftlog.node.conditions import Notice
 from raftlog.node.deploying.deployer import Deployer
 from raftlog.node.deploying.switching import Switching
 from raftlog.node.membership.removal import Removed
 from raftlog.node.state.level_gate import LevelGate
+from raftlog.past.levels import RELEASE_0_6
 from raftlog.server.archive_service import ArchiveService
 from raftlog.testing.journal import MemoryJournal
 from raftlog.testing.network import NetworkConditions
@@ -436,7 +437,7 @@ async def test_nodes_that_have_drifted_apart_fail_over_only_if_their_replays_agr
     assert (await totals(world))[1] == 1
 
 
-@shop_test(nodes=1, level=NAMES_ENVIRONMENT - 1, first_level=NAMES_ENVIRONMENT - 1)
+@shop_test(nodes=1, level=RELEASE_0_6 - 1, first_level=RELEASE_0_6 - 1)
 async def test_entries_from_before_the_upgrade_belong_to_the_first_named_environment(world, monkeypatch):
     monkeypatch.setattr(
         LevelGate, "note_applied", lambda gate, entries: None
@@ -457,7 +458,7 @@ async def test_entries_from_before_the_upgrade_belong_to_the_first_named_environ
     assert (await place(world, 2), await totals(world)) == (2, {1: 1, 2: 2})
 
 
-@shop_test(nodes=1, non_members=1, level=NAMES_ENVIRONMENT - 1, first_level=NAMES_ENVIRONMENT - 1)
+@shop_test(nodes=1, non_members=1, level=RELEASE_0_6 - 1, first_level=RELEASE_0_6 - 1)
 async def test_a_new_node_keeps_nothing_of_entries_that_it_has_run_in_a_later_environment(world):
     first, new = world.hosts
     await place(world, 1, Shop.announce)
@@ -479,7 +480,7 @@ async def test_a_new_node_keeps_nothing_of_entries_that_it_has_run_in_a_later_en
 @shop_test(nodes=1)
 async def test_a_shard_that_has_inherited_an_environment_deploys_at_its_earlier_level(unused):
     await unused.stop()
-    level = NAMES_ENVIRONMENT - 1
+    level = RELEASE_0_6 - 1
     world = SimulatedCluster(
         2, nodes=1, machine=Shop, weather=NetworkConditions(), level=level, first_level=level
     )
@@ -521,7 +522,7 @@ async def form(cluster, level=LEVEL):
     return world
 
 
-@pytest.mark.parametrize("level", [NAMES_ENVIRONMENT - 1, LEVEL])
+@pytest.mark.parametrize("level", [RELEASE_0_6 - 1, LEVEL])
 @shop_test(nodes=1)
 async def test_hosts_that_differ_for_good_fail_over_with_a_warning_until_they_are_equal(unused, level):
     world = await form(unused, level=level)

@@ -22,7 +22,6 @@ from raftlog.archive import Archive
 from raftlog.cli.commands.serve import _exit_error
 from raftlog.cli.exit_codes import Exit
 from raftlog.core.membership_change import AddLearner
-from raftlog.core.versions import SHARES_TABLES
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.atomic import derived_rows
 from raftlog.machine.atomic.record_file import RecordFile
@@ -40,6 +39,7 @@ from raftlog.node.snapshots.retention import Retention
 from raftlog.node.splitting import preparer
 from raftlog.node.splitting.follower import SplitFollower
 from raftlog.node.state.replay_check import ReplayCheck
+from raftlog.past.levels import RELEASE_0_6
 from raftlog.server.process import ServerFailed
 from raftlog.storage import DiskError, DiskFull, StorageRefused
 from raftlog.storage.snapshots.spares import Spares, spare_of
@@ -167,7 +167,7 @@ async def test_a_snapshot_after_a_few_changes_keeps_nearly_all_files(world):
     assert not node_of(host).wal.snapshots.exports(0), "nobody has asked for a copy"
 
 
-@notes_test(level=SHARES_TABLES - 1)
+@notes_test(level=RELEASE_0_6 - 1)
 async def test_snapshots_hold_the_rows_while_a_member_could_not_read_files(world):
     assert not [name for host in world.hosts for name in files(host, ".shared")]
 

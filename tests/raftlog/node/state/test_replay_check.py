@@ -11,9 +11,10 @@ from raftlog.admin.backup.online import BackupOptions, back_up
 from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.snapshots import take_snapshot
 from raftlog.core.ids import META_GROUP, GroupId
-from raftlog.core.versions import LEVEL, LOGS_CODE, RECORDS_RESULTS
+from raftlog.core.versions import LEVEL
 from raftlog.machine.result import Kind
 from raftlog.node.snapshots.retention import Retention
+from raftlog.past.levels import RELEASE_0_4, RELEASE_0_5
 from raftlog.storage.snapshots.store import HOLD_TIME
 from raftlog.testing.memory_store import MemoryStore
 from tests.raftlog.archive.sim_archivers import Archiver
@@ -37,7 +38,7 @@ from tests.support.cluster import (
     wait_for_equal_states,
 )
 
-EARLIER = RECORDS_RESULTS - 1
+EARLIER = RELEASE_0_4 - 1
 
 
 def accept(world):
@@ -257,7 +258,7 @@ async def test_an_accepted_fault_releases_the_log_and_the_level(world):
     assert all(node_of(host).newest_snapshot(META_GROUP) for host in world.hosts)
 
 
-@cluster_test(machine=Till, level=LOGS_CODE - 1)
+@cluster_test(machine=Till, level=RELEASE_0_5 - 1)
 async def test_a_changed_class_may_change_results(world):
     await run(world, (Till.sell, 10))
     await asyncio.sleep(1)
