@@ -49,7 +49,6 @@ from raftlog.admin.snapshots import take_snapshot
 from raftlog.core.entry import EntryKind
 from raftlog.core.ids import GroupId, Index
 from raftlog.core.membership import Membership, decode_membership
-from raftlog.core.versions import PLACES_GROUPS
 from raftlog.machine.shard_key import shard_of_key
 from raftlog.node.snapshots.retention import Retention
 from statemachines.kv import KeyValue
@@ -257,9 +256,7 @@ class _Scenario:
 
     async def _preload(self) -> None:
         """Add and fill the store, and compact its logs, so that a new replica needs a snapshot."""
-        await wait_for_status(
-            self._operator, self._running[0], lambda status: status.groups[0].does.level >= PLACES_GROUPS
-        )
+        await wait_for_status(self._operator, self._running[0], lambda status: bool(status.groups[0].leader))
         await self._raftlog("machine", "add", "kv", f"--shards={SHARDS}", f"--replicas={REPLICAS}")
         await self._raftlog("placement", "repair-after", "10s")
         # A log reaches back to the snapshot before the newest, so each shard gets a snapshot while it is small.
