@@ -438,6 +438,7 @@ class ParentReport(_message.Message):
     FAILURE_FIELD_NUMBER: _builtins.int
     ARCHIVED_FIELD_NUMBER: _builtins.int
     HAS_OTHER_CLASS_FIELD_NUMBER: _builtins.int
+    PREPARING_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     size: _builtins.int
     """bytes"""
@@ -451,6 +452,8 @@ class ParentReport(_message.Message):
     """the node keeps the log after this index for archives"""
     has_other_class: _builtins.bool
     """the obstacle is the class that the node runs"""
+    preparing: _builtins.str
+    """how far the replica has divided its tables ahead of the pause; empty: an attempt may begin"""
     @_builtins.property
     def built(self) -> Global___BuiltChildren:
         """absent: not all children's snapshots are durable"""
@@ -466,10 +469,11 @@ class ParentReport(_message.Message):
         failure: _builtins.str = ...,
         archived: _builtins.int | None = ...,
         has_other_class: _builtins.bool = ...,
+        preparing: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_archived", b"_archived", "archived", b"archived", "built", b"built"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_archived", b"_archived", "archived", b"archived", "attempt", b"attempt", "built", b"built", "failure", b"failure", "group", b"group", "has_other_class", b"has_other_class", "obstacle", b"obstacle", "size", b"size"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_archived", b"_archived", "archived", b"archived", "attempt", b"attempt", "built", b"built", "failure", b"failure", "group", b"group", "has_other_class", b"has_other_class", "obstacle", b"obstacle", "preparing", b"preparing", "size", b"size"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__archived: _TypeAlias = _typing.Literal["archived"]  # noqa: Y015
     _WhichOneofArgType__archived: _TypeAlias = _typing.Literal["_archived", b"_archived"]  # noqa: Y015

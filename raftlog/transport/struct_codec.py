@@ -56,6 +56,8 @@ class StructCodec[T]:
         self._absent: dict[str, object] = {}
         """The values of the fields that a message omits, unless the struct has the same default."""
         self._required: list[tuple[str, str]] = []
+        self.lacking: set[str] = set()
+        """The fields that the message has no place for, as `Struct.field`, at any depth."""
         wire_fields = message.DESCRIPTOR.fields_by_name
         for name, kind, default in _fields(struct):
             if name in skip:
@@ -67,6 +69,9 @@ class StructCodec[T]:
                 # The message has no such field: flatten a nested struct into it, and skip anything else.
                 if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
                     self._flat.append((name, StructCodec(kind, message, names=names)))
+                    self.lacking |= self._flat[-1][1].lacking
+                else:
+                    self.lacking.add(f"{struct.__name__}.{name}")
                 continue
             message_type: Any = field.message_type
             nested = (
@@ -74,6 +79,7 @@ class StructCodec[T]:
                 if message_type is None
                 else StructCodec(inner, GetMessageClass(message_type), names=names)
             )
+            self.lacking |= set() if nested is None else nested.lacking
             convert: Callable[[Any], object] | None = None if nested is None else nested.read
             absent: object
             if field.is_repeated:

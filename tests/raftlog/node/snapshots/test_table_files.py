@@ -233,7 +233,7 @@ async def test_a_node_is_ready_only_after_a_round_with_the_writes_during_its_con
     assert first < written <= second
 
 
-@notes_test(seed=5)
+@notes_test()
 async def test_a_split_divides_all_rows_before_its_pause_and_then_only_the_changes(world):
     convert_all, while_sealed = derived_rows._convert_all, []
 
