@@ -13,7 +13,7 @@ import msgspec
 import xxhash
 from msgspec.structs import replace
 
-from raftlog.admin.backup.format import LATER_FORMAT, BackupRefused
+from raftlog.admin.backup.format import BackupRefused
 from raftlog.admin.backup.reader import BackupContents, BackupReader, check_backup
 from raftlog.admin.backup.restore import machine_of
 from raftlog.admin.backup.writer import BackupWriter, CannotWrite, scratch_folder, write_state
@@ -123,7 +123,7 @@ async def multiply_shards(
             listed = steps.remove_parents(steps.finish(listed, split, finished.finished_at), finished)
         listed = replace(listed, changes=listed.changes + 1)
         groups = (META_GROUP, *(group.id for group in listed.groups))
-        writer.restart(replace(contents.header, groups=groups), LATER_FORMAT)
+        writer.restart(replace(contents.header, groups=groups))
         seed = xxhash.xxh3_64_intdigest(msgspec.msgpack.encode(listed))
 
         async def write(

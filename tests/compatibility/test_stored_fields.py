@@ -12,9 +12,6 @@ from raftlog.admin.backup.format import HEADER_PREFIX, Header
 from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.backup.writer import BackupWriter
 from raftlog.core.ids import META_GROUP
-from raftlog.core.membership import MembershipAt
-from raftlog.core.versions import Versions
-from raftlog.past.levels import RELEASE_0_4
 from tests.raftlog.admin.backup import samples
 from tests.support import ROOT
 
@@ -68,18 +65,15 @@ def test_the_stored_fields_are_those_of_the_list() -> None:
     )
 
 
-@pytest.mark.parametrize("level, expected", [(RELEASE_0_4 - 1, 1), (RELEASE_0_4, 2)])
-def test_a_backup_that_0_3_cannot_restore_has_format_2(tmp_path: Path, level: int, expected: int) -> None:
+@pytest.mark.parametrize("version", [1, 2])
+def test_both_formats_of_a_backup_are_read(tmp_path: Path, monkeypatch, version: int) -> None:
     manifest, parts = samples.state(META_GROUP, 1)
-    members = MembershipAt(0, msgspec.structs.replace(samples.MEMBERS, versions=Versions(level)))
-    manifest = msgspec.structs.replace(
-        manifest, meta=msgspec.structs.replace(manifest.meta, membership=members)
-    )
     header = Header(cluster=samples.CLUSTER, taken_at=0, release="9", groups=(META_GROUP,))
+    monkeypatch.setattr("raftlog.admin.backup.format.FORMAT", version)
     with BackupWriter(file := tmp_path / "backup", header) as writer:
         writer.add_manifest(manifest)
         for number, part in enumerate(parts, start=1):
             writer.add_part(manifest, number, part)
         writer.commit()
-    assert HEADER_PREFIX.unpack_from(file.read_bytes())[1] == expected
+    assert HEADER_PREFIX.unpack_from(file.read_bytes())[1] == version
     check_backup(file)

@@ -22,7 +22,6 @@ from raftlog.core.ids import META_GROUP, Boot, ClusterId, EntryId, NodeId
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.saving import stream_format as stream
 from raftlog.node.watch_memory import WatchMemory
-from raftlog.past.levels import RELEASE_0_4
 from raftlog.server.services import Service
 from raftlog.storage import DirectoryIdentity, StorageRefused, Wal, load_or_create, result_log
 from raftlog.storage.directory import group_list, new_addresses, restored, skipped_commands
@@ -58,7 +57,7 @@ VERSIONS = {
         f"{group_list.FORMAT}; 2 with placement; 3 with splits or attached groups"
     ),
     "raftlog/machine/saving/stream_format.py": f"{stream.FORMAT}; {stream.WITH_FILES} with separate files",
-    "raftlog/admin/backup/format.py": f"{backup.FORMAT}; {backup.LATER_FORMAT} from feature level {RELEASE_0_4}",
+    "raftlog/admin/backup/format.py": backup.FORMAT,
     "raftlog/client/cluster_file.py": local_cluster.FORMAT,
     "proto/raftlog/pb/raft.proto": f"protocol {handshake.PROTOCOL_VERSION}",
     "proto/raftlog/pb/client.proto": f"protocol {frames.PROTOCOL_VERSION}",

@@ -32,8 +32,7 @@ The groups come in the order in which the header lists them, each with its manif
 Group 0 comes first. If its state has a list of groups, the file has exactly those groups. Each group is consistent by
 itself, but different groups may have been copied at different times.
 
-Formats 1 and 2 have the same layout. A backup has format 2 if group 0 is at the feature level `RELEASE_0_4` or above.
-A backup with splits always has format 2.
+Format 1, which releases before 0.4.0 wrote, has the same layout.
 """
 
 import struct
@@ -46,8 +45,7 @@ import xxhash
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Micros
 from raftlog.util.picklable_error import Portable
 
-FORMAT: Final = 1
-LATER_FORMAT: Final = 2
+FORMAT: Final = 2
 MAGIC: Final = b"RAFTLBAK"
 MAX_CONTENT: Final = 1 << 30
 """The maximum size of a block's content in bytes. A greater length means corruption."""
@@ -84,10 +82,10 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     """The release of raftlog that wrote the file."""
     groups: tuple[GroupId, ...]
 
-    def encode(self, version: int = FORMAT) -> bytes:
+    def encode(self) -> bytes:
         """Encode the header with its magic, format version and checksum."""
         body = msgspec.msgpack.encode(self)
-        head = HEADER_PREFIX.pack(MAGIC, version, len(body)) + body
+        head = HEADER_PREFIX.pack(MAGIC, FORMAT, len(body)) + body
         return head + CHECKSUM.pack(xxhash.xxh3_64_intdigest(head))
 
 

@@ -18,7 +18,6 @@ from raftlog.admin.backup.format import (
     CHECKSUM,
     FORMAT,
     HEADER_PREFIX,
-    LATER_FORMAT,
     MAGIC,
     MAX_HEADER,
     BackupDamaged,
@@ -104,10 +103,10 @@ class BackupReader:
         if len(fixed) < HEADER_PREFIX.size:
             raise self._truncated("the header", len(fixed))
         _, version, length = HEADER_PREFIX.unpack(fixed)
-        if version not in (FORMAT, LATER_FORMAT):
+        if not 1 <= version <= FORMAT:
             raise BackupRefused(
-                f"the backup {self._name} has format version {version}, this program reads {FORMAT} and "
-                f"{LATER_FORMAT}: use the release that wrote it, or a later one"
+                f"the backup {self._name} has format version {version}, this program reads 1 and "
+                f"{FORMAT}: use the release that wrote it, or a later one"
             )
         if length > MAX_HEADER:
             raise self._damaged("the header", f"cannot have {length} bytes")

@@ -15,12 +15,11 @@ from typing import IO, Self
 import msgspec
 import xxhash
 
-from raftlog.admin.backup.format import CHECKSUM, FORMAT, LATER_FORMAT, BlockKind, Header, block_head
+from raftlog.admin.backup.format import CHECKSUM, BlockKind, Header, block_head
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotHead, with_head
-from raftlog.past.levels import RELEASE_0_4
 from raftlog.storage import LocalDisk
 from raftlog.storage.failpoints import with_failpoints
 from raftlog.storage.local_disk import sync_directory
@@ -112,10 +111,6 @@ class BackupWriter:
 
     def add_manifest(self, manifest: Manifest) -> None:
         """Start a group by appending its manifest. Raises CannotWrite."""
-        # Only the header precedes the first group, whose feature level decides the format version.
-        level = manifest.meta.membership.membership.versions.level
-        if manifest.group == self.header.groups[0] and level >= RELEASE_0_4:
-            self.restart(self.header, LATER_FORMAT)
         self._write_block(BlockKind.MANIFEST, encode_manifest(manifest), manifest.group)
 
     def add_part(self, manifest: Manifest, number: int, content: bytes) -> None:
@@ -157,11 +152,11 @@ class BackupWriter:
         async for part in parts:
             self.add_part(manifest, next(numbers), part)
 
-    def restart(self, header: Header, version: int = FORMAT) -> None:
+    def restart(self, header: Header) -> None:
         """Truncate the file, and start again with this header. Raises CannotWrite."""
         self.rewind(FilePosition(0, xxhash.xxh3_64()))
         self.header = header
-        self._write(header.encode(version))
+        self._write(header.encode())
 
     def position(self) -> FilePosition:
         """Return the current position in the file, for `rewind`."""

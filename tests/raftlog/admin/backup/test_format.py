@@ -25,7 +25,7 @@ def sample(tmp_path: Path) -> Path:
 def test_the_bytes_are_as_documented(sample: Path) -> None:
     content = sample.read_bytes()
     magic, version, length = struct.unpack_from("<8sII", content)
-    assert (magic, version) == (b"RAFTLBAK", 1)
+    assert (magic, version) == (b"RAFTLBAK", 2)
     assert msgspec.msgpack.decode(content[16 : 16 + length]) == {
         "cluster": CLUSTER, "taken_at": TAKEN_AT, "release": "0.1.0", "groups": [0, 7],
     }  # fmt: skip
