@@ -2,7 +2,6 @@
 
 import math
 import re
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -139,36 +138,18 @@ class SizeType(click.ParamType[int]):
 class RetentionLimit(click.ParamType[Any]):
     """A duration or size beyond which stored data is dropped, and which therefore needs a unit.
 
-    Scripts of earlier releases pass bare numbers, so these keep their meaning, with a warning. A command calls
-    `confirm_unit` before a limit drops existing data.
-
     Example:
-        @click.option("--age", type=RetentionLimit(Seconds(1, destructive=True), "seconds"))
+        @click.option("--age", type=RetentionLimit(Seconds(1, destructive=True)))
     """
 
-    def __init__(self, parser: click.ParamType[Any], unit: str) -> None:
-        """Wrap the type `parser`, which reads a bare number as `unit`."""
+    def __init__(self, parser: click.ParamType[Any]) -> None:
         self.name = parser.name
         self._parser = parser
-        self._unit = unit
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        limit = self._parser.convert(value, param, ctx)
-        if param is not None and ctx is not None and _lacks_unit(value):
-            flag = param.opts[-1]
-            reading = ctx.meta[f"{__name__} {flag}"] = f"{flag} {value} means {value} {self._unit}"
-            click.echo(f"warning: {reading}: write a unit", err=True)
-        return limit
-
-    @staticmethod
-    def confirm_unit(flag: str, data: str) -> None:
-        """Ask before a bare number in `flag` drops `data`. Without a terminal, fail with a usage error."""
-        if (reading := click.get_current_context().meta.get(f"{__name__} {flag}")) is None:
-            return
-        problem = f"{reading}, and drops the {data} beyond that limit"
-        if not sys.stdin.isatty():
-            raise click.UsageError(f"{problem}: write a unit. Nothing was changed")
-        click.confirm(f"{problem}. Continue?", abort=True, err=True)
+        if _lacks_unit(value):
+            self.fail(f"{value} decides which data is dropped: write a unit", param, ctx)
+        return self._parser.convert(value, param, ctx)
 
 
 def _lacks_unit(value: object) -> bool:

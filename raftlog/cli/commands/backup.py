@@ -124,7 +124,7 @@ def take_command(invocation: Invocation, /, file: Path, **options: Any) -> None:
 )
 @click.option(
     "--every",
-    type=RetentionLimit(Seconds(1, destructive=True), "seconds"),
+    type=RetentionLimit(Seconds(1, destructive=True)),
     help="Keep running, and take a backup at this interval, such as 6h or 30min.  [default: once]",
 )
 @_latest_option

@@ -240,7 +240,7 @@ def _print_page(invocation: Invocation, page: Page, anchor: str) -> None:
     try:
         text = page.read(anchor)
     except NoSuchPage as error:
-        # An earlier release may have cited a section that has since been renamed.
+        # A node of the previous release may have cited a section that has since been renamed.
         click.echo(f"raftlog: {error}. This is the whole page.", err=True)
         text = page.read()
     if invocation.json:

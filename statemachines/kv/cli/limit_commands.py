@@ -1,8 +1,7 @@
 """The commands `raftlog kv quota` and `raftlog kv retention`, which show and set the limits of each shard."""
 
 import math
-import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from datetime import timedelta
 
 import click
@@ -52,11 +51,11 @@ def quota(raftlog: Invocation, size: int | None, remove: bool) -> None:
 @click.option("--versions", type=click.IntRange(1, 10_000_000), help="Max changes; at first 1,000,000.")
 @click.option(
     "--age",
-    type=RetentionLimit(Seconds(1, allow_inf=True, destructive=True), "seconds"),
+    type=RetentionLimit(Seconds(1, allow_inf=True, destructive=True)),
     metavar="TIME",
     help="Max age, or `inf`; at first 7d.",
 )
-@click.option("--bytes", "size", type=RetentionLimit(_SIZE, "bytes"), help="Max size; at first 512MiB.")
+@click.option("--bytes", "size", type=RetentionLimit(_SIZE), help="Max size; at first 512MiB.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.pass_obj
 def retention(
@@ -83,8 +82,6 @@ def retention(
                 click.confirm("Drop all past versions?", abort=True, err=True)
             client.call_all_shards(KeyValue.keep_history, None)
         elif switch or changes:
-            if not yes:
-                _confirm_units(client.call_all_shards(KeyValue.store_usage), changes)
             for shard in client.shards(KeyValue):
                 kept = shard.call_all_shards(KeyValue.store_usage)[0].history
                 limits = msgspec.structs.replace(HistoryLimits() if kept is None else kept.limits, **changes)
@@ -92,19 +89,6 @@ def retention(
                     limits = msgspec.structs.replace(limits, age=timedelta(milliseconds=limits.age))
                 shard.call_all_shards(KeyValue.keep_history, limits)
         _report(raftlog, client, _history_text)
-
-
-def _confirm_units(usages: Sequence[Usage], changes: Mapping[str, int | None]) -> None:
-    """Confirm each bare number that would drop past versions at once, before any shard changes."""
-    histories = [usage.history for usage in usages if usage.history and usage.history.versions]
-    now = time.time_ns() // 1000
-    in_use: dict[str, list[float]] = {
-        "age": [min((now - kept.oldest_time) / 1000, kept.limits.age or math.inf) for kept in histories],
-        "bytes": [min(kept.bytes, kept.limits.bytes) for kept in histories],
-    }
-    for name, amounts in in_use.items():
-        if (limit := changes.get(name)) is not None and any(limit < amount for amount in amounts):
-            RetentionLimit.confirm_unit(f"--{name}", "past versions")
 
 
 def _report(raftlog: Invocation, client: BlockingClient, describe: Callable[[Usage], str]) -> None:

@@ -37,7 +37,7 @@ def _link_options[F: Callable[..., Any]](function: F) -> F:
     )
     keep = click.option(
         "--keep",
-        type=RetentionLimit(Seconds(0, 10**9, destructive=True), "seconds"),
+        type=RetentionLimit(Seconds(0, 10**9, destructive=True)),
         default=KEEP_MS / 1000,
         help="How long the database retains delivered changes; must exceed a backup's duration.  [default: 1h]",
     )

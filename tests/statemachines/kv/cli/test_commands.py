@@ -5,11 +5,9 @@ import json
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from types import SimpleNamespace
 from typing import IO
 
 import pytest
@@ -207,17 +205,10 @@ def watching(node: str, *arguments: str) -> Iterator[IO[str]]:
 
 
 @pytest.mark.medium
-def test_a_number_without_a_unit_does_not_drop_past_versions(node: str, monkeypatch) -> None:
-    first = kv(node, "retention", "--age", "86400")
-    assert (first.code, "86400 seconds" in first.err) == (0, True)
-    for value in ("red" * 1000, "blue"):
-        assert kv(node, "put", "retained", value).code == 0
-    a_minute_later = SimpleNamespace(time_ns=lambda: time.time_ns() + 60 * 10**9)
-    monkeypatch.setattr("statemachines.kv.cli.limit_commands.time", a_minute_later)
-    assert kv(node, "retention", "--age", "3600", "--bytes", "1000000").code == 0
+def test_a_number_without_a_unit_does_not_drop_past_versions(node: str) -> None:
+    assert kv(node, "retention", "--age", "1h", "--bytes", "1MB").code == 0
     for flag, number in (("--age", "7"), ("--bytes", "2048")):
-        assert kv(node, "retention", flag, number).code == USAGE
+        rejected = kv(node, "retention", flag, number, "--yes")
+        assert (rejected.code, "write a unit" in rejected.err) == (USAGE, True)
     assert "for 1 hour" in kv(node, "retention").out
-    for words in (["3600"], ["30min"], ["7", "--yes"]):
-        assert kv(node, "retention", "--age", *words).code == 0
     assert kv(node, "retention", "off", "--yes").code == 0
