@@ -9,13 +9,14 @@ import msgspec
 import pytest
 
 from raftlog import Context, Machine, MachineError, command, encode_call
-from raftlog.core.versions import Versions
+from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.calls import decode_result
 from raftlog.machine.errors import sent_values
 from raftlog.machine.json_calls import error_fields
 from raftlog.machine.result import Kind
 from raftlog.machine.serialization import MachineRefused
+from raftlog.past.levels import RELEASE_0_2
 from tests.support.logs import Log, sessionless
 
 
@@ -127,16 +128,17 @@ def machine_that_raises(error: MachineError, *declared: type[MachineError]) -> t
     return type("Shop", (Machine,), {"work": command(errors=declared or [type(error)])(work)})
 
 
-def call_result(shop: Any, level: int = 4) -> Any:
+def call_result(shop: Any, level: int = RELEASE_0_2) -> Any:
     applier = Applier(shop, versions=Versions(level, 1))
     return applier.apply(Log().entry(sessionless(encode_call(shop.work))))[0]
 
 
+@pytest.mark.parametrize("level", range(RELEASE_0_2, LEVEL + 1))
 @pytest.mark.parametrize("error", RAISED, ids=str)
-def test_the_client_receives_an_error_equal_to_the_raised_one(error: MachineError) -> None:
+def test_the_client_receives_an_error_equal_to_the_raised_one(error: MachineError, level: int) -> None:
     shop: Any = machine_that_raises(error)
     with pytest.raises(type(error)) as caught:
-        decode_result(shop.work, call_result(shop))
+        decode_result(shop.work, call_result(shop, level))
     assert visible_parts(caught.value) == visible_parts(error)
     for copied in (pickle.loads(pickle.dumps(error)), copy.copy(error)):  # noqa: S301
         assert visible_parts(copied) == visible_parts(error)
