@@ -62,17 +62,23 @@ def run(program: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def check_stored(tmp_path: Path, source: str, checks: str) -> None:
-    """Store `source` as the module `old`, and run `checks` in a process that has loaded its class `Old`."""
-    folder = tmp_path / digest_of([("old", source)]).hexdigest()
+def store(tmp_path: Path, module: str, source: str) -> str:
+    """Store `source` as a module, and return an expression that loads its class `Old`."""
+    folder = tmp_path / digest_of([(module, source)]).hexdigest()
     folder.mkdir()
-    (folder / "old.py").write_text(source)
-    index = StoredClass("old", "Old", (StoredModule("old", str(tmp_path / "old.py"), is_package=False),))
-    (folder / "class.json").write_bytes(msgspec.json.encode(index))
+    (folder / f"{module}.py").write_text(source)
+    stored = StoredModule(module, str(tmp_path / f"{module}.py"), is_package=False)
+    (folder / "class.json").write_bytes(msgspec.json.encode(StoredClass(module, "Old", (stored,))))
+    return f"load_stored_class(Path({str(folder)!r}))"
+
+
+def check_stored(tmp_path: Path, source: str, checks: str, earlier: str = "") -> None:
+    """Run `checks` in a process that has loaded `source` as the module `old`, perhaps after an `earlier` source."""
     done = run(
         "from pathlib import Path\n"
         "from raftlog.upgrade.source_store import load_stored_class\n"
-        f"Old = load_stored_class(Path({str(folder)!r}))\n"
+        f"{earlier and store(tmp_path, 'earlier', earlier)}\n"
+        f"Old = {store(tmp_path, 'old', source)}\n"
         f"import old, raftlog.extend\n{checks}"
     )
     assert done.returncode == 0, done.stderr
@@ -89,7 +95,8 @@ def test_a_stored_class_imports_the_names_of_its_release(tmp_path: Path) -> None
     )
 
 
-def test_a_stored_class_has_the_protocols_of_its_retired_methods(tmp_path: Path) -> None:
+@pytest.mark.parametrize("earlier", ["", IMPORTS], ids=["first", "second"])
+def test_a_stored_class_has_the_protocols_of_its_retired_methods(tmp_path: Path, earlier: str) -> None:
     check_stored(
         tmp_path,
         METHODS,
@@ -100,6 +107,7 @@ def test_a_stored_class_has_the_protocols_of_its_retired_methods(tmp_path: Path)
         "assert [list(pieces) for _, pieces in machine.state_parts(b'', 'quick')] == [[b'quick', b'more']]\n"
         "assert isinstance(first, first.protocol) and isinstance(first, raftlog.SharesFiles)\n"
         "assert (first.snapshot_version(2), first.dropped_bytes) == (3, 0)",
+        earlier,
     )
 
 

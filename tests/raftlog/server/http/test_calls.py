@@ -82,18 +82,19 @@ async def test_an_event_stream_resumes_after_the_last_event_id(tmp_path):
         first, second = await read(2)
         assert [first[1], second[1]] == [{"item": "tea", "left": 8}, {"item": "tea", "left": 7}]
         assert await read(1, **{"Last-Event-ID": first[0]}) == [second]
-        place, _ = first[0].split("@")
+        place, history = first[0].split("@")
         assert await read(1, **{"Last-Event-ID": place}) == [second]
         [(_, gone)] = await read(1, **{"Last-Event-ID": f"{place}@{1:016x}-0"})
         assert "is from another cluster" in gone["message"]
+        assert gone["fields"]["first"].endswith(f"@{history}")
+        assert await read(1, **{"Last-Event-ID": gone["fields"]["first"]}) == [first]
         async with session.get(f"{url}/v1/events?from=now&kind=Sold") as answer:
             await call("take", item="cups")
             await answer.content.readuntil(b"data: ")
             assert json.loads(await answer.content.readline()) == {"item": "cups", "left": 7}
-        async with session.get(f"{url}/v1/events?kind=Bought") as answer:
-            assert answer.status == 400
-        async with session.get(f"{url}/v1/events?from=then") as answer:
-            assert answer.status == 400
+        for query in ("kind=Bought", "from=then", "form=now", "prefix=a&prefix=b"):
+            async with session.get(f"{url}/v1/events?{query}") as answer:
+                assert answer.status == 400, query
 
 
 @pytest.mark.medium

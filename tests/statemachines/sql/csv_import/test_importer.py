@@ -13,6 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from statemachines.sql import Sql, Statement
+from statemachines.sql.csv_import.footer import MAX_FOOTER_ROWS
 from statemachines.sql.csv_import.importer import CannotImport, import_csv
 
 
@@ -415,3 +416,18 @@ def _is_same(cell: str, value: object) -> bool:
     text = f"-{text[:-1]}" if text.endswith("-") else text
     is_decimal = text.count(",") == 1 and "." not in text
     return Decimal(repr(value)) == Decimal(text.replace(",", "." if is_decimal else ""))
+
+
+@pytest.mark.parametrize("rows", [2, 30])
+@pytest.mark.parametrize("notes", range(1, MAX_FOOTER_ROWS + 1))
+def test_a_footer_of_any_allowed_length_is_skipped(load, rows, notes):
+    content = "id,name,city\n" + "1,Ann,Rome\n" * rows + "\n" + "Source: a survey,,\n" * notes
+    assert load(content) == [[1, "Ann", "Rome"]] * rows
+
+
+@pytest.mark.parametrize("line", range(4, 36))
+def test_a_surplus_cell_is_rejected_in_any_line(load, line):
+    lines = ["id,name", *["1,Ann"] * 40]
+    lines[line - 1] += ",surplus"
+    with pytest.raises(CannotImport, match=f"line {line}, column 3"):
+        load("\n".join(lines))
