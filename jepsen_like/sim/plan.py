@@ -165,8 +165,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """Bytes of a log segment (node tier)."""
     early: Micros = 0
     """The time by which long timers fire early, as on event loops with millisecond resolution (node tier)."""
-    founded_early: bool = False
-    """Whether the first release created the cluster, which then passes the level gate (node tier)."""
+    old_level: int = 0
+    """The feature level of an old release that creates the cluster and writes its first data, or 0 (node tier)."""
     machine: MachineName = "key-value"
     """The state machine of group 0, which also selects the client workload (node tier)."""
     last_release: tuple[str, ...] = ()

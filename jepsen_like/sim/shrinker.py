@@ -266,6 +266,8 @@ def default_settings(plan: Plan) -> Iterator[Plan]:
     default = Plan(seed=0, tier=plan.tier, span=plan.span)
     if plan.last_release:
         yield with_changes(plan, last_release=())
+    if plan.old_level:
+        yield with_changes(plan, old_level=0)
     if plan.slot is not None:
         yield with_changes(plan, slot=None)
     if plan.archive is not None:

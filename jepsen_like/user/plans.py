@@ -164,7 +164,7 @@ def plan_for(seed: int, options: PlanOptions) -> Plan:
         learners=0,
         non_members=0,
         last_release=(),
-        founded_early=False,  # a user's class may need what the first release lacks, such as timers
+        old_level=0,  # a user's class may need what an old release lacks, such as timers
         settings=settings,
         segment=1 << 20,
         snapshot=msgspec.structs.replace(generated.snapshot, rate=Snapshotting().rate),

@@ -34,7 +34,7 @@ EVENTS: dict[Tier, str] = {
         events-gone change-begun change-under-way impaired impaired-healed joined leader-change lease-read level-risen
         log-compacted read redirect removed-and-stopped restart retry session-expired session-opened session-renewed
         session-resumed snapshot-fetched snapshot-installed snapshot-replaced snapshot-taken started-without-entries
-        subscriber-resumed transfer-begun transfer-resumed
+        subscriber-resumed transfer-begun transfer-resumed gate-passed old-commands old-tails-differ
     """,
 }
 EFFECTS: dict[Tier, str] = {

@@ -95,6 +95,7 @@ RULES = {
     "S20": "a stale response neither cancels nor repeats the offer of a snapshot",
     "U3": "once a log names its code, each command runs under one code, on all nodes and in all exact replays",
     "U4": "after the faults, the code that all nodes have comes into force",
+    "U5": "old data is served, and gets commands, once its level has risen and is in a snapshot, and not before",
     "W10": "a leader whose disk hangs steps down, if the others can go on without it",
     "W19": "a node believes that an older copy of its disk was put back only if one was",
 }

@@ -5,6 +5,7 @@
 - `hosts`, `disks`: hosts that run real nodes, and checks of what their disks hold.
 - `clients`: the workloads and the checks of their histories.
 - `nemesis`, `fault_effects`: fault injection, and the check that faults take effect.
+- `old_release`: begins a run with the data of an old release, which passes the level gate.
 - `operator`: a simulated operator who compares states and skips commands.
 - `roles`: a caller who must be denied.
 - `recovery`, `restored_cluster`: liveness and restore checks after the faults.

@@ -32,7 +32,7 @@ from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Micros, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.split import replacing_split
 from raftlog.core.topology import machine_name_in
-from raftlog.core.versions import FIRST_RELEASE, LEVEL, OLDEST_LEVEL, Versions
+from raftlog.core.versions import LEVEL, OLDEST_LEVEL, Versions
 from raftlog.machine.state_machine import StateMachine
 from raftlog.testing.admin_port import SimAdminPort
 from raftlog.testing.clock import EPOCH
@@ -101,6 +101,8 @@ class NodeTierContext:
         self.watches_failpoints = any(isinstance(fault, Failpoint) for fault in plan.faults)
         self.diverged: set[str] = set()
         """Hosts on which a command failed that succeeded elsewhere. Their wrong state may have spread."""
+        self.has_old_commands = False
+        """Whether an old release has committed commands."""
         self.advanced: Micros = 0
         """How far a test has advanced the wall clocks."""
         # The results of the run.
@@ -229,14 +231,14 @@ class NodeTierContext:
     def membership(self) -> Membership:
         """The cluster's initial membership."""
         ids = tuple(map(NodeId, range(1, self.founders + 1)))
-        first, early = self.machines.first, self.plan.founded_early
-        level = OLDEST_LEVEL if self.plan.last_release else LEVEL
+        first = self.machines.first
+        level = self.plan.old_level or (OLDEST_LEVEL if self.plan.last_release else LEVEL)
         return Membership(
             voters=ids[: self.plan.voters],
             learners=ids[self.plan.voters :],
             members=tuple(self._describe(node, moves=0) for node in ids),
-            versions=FIRST_RELEASE if early else Versions(level, first.version),
-            calls=b"" if early else first.encoded_catalog,
+            versions=Versions(level, first.version),
+            calls=first.encoded_catalog,
         )
 
     def name_of(self, node: NodeId) -> str:

@@ -78,6 +78,8 @@ async def recover(world: World, workload: ClientWorkload) -> None:
         await _check_majority(world, hosts if group else members, group)
         await world.wait_until(_long_timeout(world), partial(_no_host_is_fetching, members, group))
     await _check_deployments_end(world, members)
+    if world.plan.old_level:
+        await _check_gates_open(world, members)
     # Every member must now serve clients and converge to the same state.
     await _check_handlers(world, members)
     await _check_calls(world, workload, members)
@@ -332,6 +334,18 @@ async def _check_deployments_end(world: World, members: Sequence[Host]) -> None:
     if any(standbys()):  # a rehearsal, a crossing and a fetch
         timeout = _long_timeout(world) + 3 * SNAPSHOT_STEPS * max(world.plan.snapshot.takes)
         await _expect(world, "U4", timeout, standbys)
+
+
+async def _check_gates_open(world: World, members: Sequence[Host]) -> None:
+    """Check that all members pass the level gate, allowing for an old snapshot under way and the gate's own (U5)."""
+
+    def closed_gates() -> Iterator[str]:
+        for host in members:
+            if host.node is not None and (gate := host.node.replica(META_GROUP).state.level_gate).is_closed:
+                yield f"{host.name} is behind the level gate: {gate.why_closed or 'it waits for its state'}"
+
+    timeout = _long_timeout(world) + 2 * SNAPSHOT_STEPS * max(world.plan.snapshot.takes)
+    await _expect(world, "U5", timeout, closed_gates)
 
 
 def _needs_state(host: Host, group: GroupId) -> bool:

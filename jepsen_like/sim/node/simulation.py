@@ -32,6 +32,7 @@ from jepsen_like.sim.node.disks.images import content_of, synced_content
 from jepsen_like.sim.node.disks.table_files import small_buffers
 from jepsen_like.sim.node.fault_effects import FaultLeak
 from jepsen_like.sim.node.nemesis.nemesis import Nemesis
+from jepsen_like.sim.node.old_release import OldRelease
 from jepsen_like.sim.node.recovery import recover
 from jepsen_like.sim.node.restored_cluster import (
     backup_from_archive,
@@ -189,10 +190,9 @@ class Simulation:
         plan = self.plan
         if self._own_workload:  # comparisons would change the runs of users' existing seeds
             self.world.operator.start_comparisons()
-        self.nemesis.begin()
         table, archivers = self.nemesis.linked_table, self.nemesis.archivers
-        if archivers is not None:
-            archivers.start()
+        if not plan.old_level:
+            self._begin_faults()
         # Phase 2: run the clients under faults. Calls that start just before the end may use their full deadline.
         until = plan.span / 1e6
         clients = plan.workload.clients + plan.workload.watchers
@@ -205,7 +205,9 @@ class Simulation:
         if plan.access_list:
             works[READER] = probe_roles(world, until)
         try:
-            async with asyncio.timeout(latest):
+            async with asyncio.timeout(latest), asyncio.TaskGroup() as tasks:
+                if plan.old_level:
+                    tasks.create_task(self._leave_old_release(until))
                 await run_on_hosts(world, works)
         except TimeoutError:
             raise Violation("client", f"the clients have not finished after {latest} s") from None
@@ -239,6 +241,18 @@ class Simulation:
             await self._check_restores("spread", self.nemesis.spread.restore_points, check)
         elif self._new_cluster is not None and isinstance(self.workload, CombinedWorkload):
             await check_new_cluster(world, self.workload, self._new_cluster)
+
+    def _begin_faults(self) -> None:
+        self.nemesis.begin()
+        if self.nemesis.archivers is not None:
+            self.nemesis.archivers.start()
+
+    async def _leave_old_release(self, until: float) -> None:
+        """Upgrade the founders. The faults that have come due by then strike at once, behind the closed gate."""
+        release = OldRelease(self.world)
+        await release.upgrade()
+        self._begin_faults()
+        await release.crash_at_steps(until)
 
     async def _check_restores(
         self, feature: str, restore_points: list[Micros], check: Callable[[Path, Micros], Awaitable[None]]

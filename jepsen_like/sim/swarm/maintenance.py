@@ -59,7 +59,7 @@ def with_maintenance(plan: Plan) -> Plan:
         non_members=int(how == "duplicate-name" or (how != "two-wiped" and random.random() < 0.3)),
         priorities=(),
         last_release=(),
-        founded_early=False,
+        old_level=0,
         cluster="dns" if random.random() < 0.5 else "addresses",
     )
     if has_placement(plan.seed):

@@ -44,11 +44,14 @@ from jepsen_like.sim.swarm.single_faults import FAULT_KINDS, LATER_KINDS, draw_f
 from jepsen_like.sim.swarm.splits import generate_split_plan
 from jepsen_like.sim.swarm.spread import generate_spread_plan
 from raftlog.core.ids import Micros
+from raftlog.past.levels import RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5
 
 MOMENTARY_KINDS = frozenset({"campaign", "damage", "damage-snapshot", "disk-fails", "wall-jump", "wipe"})
 """The fault kinds that have no duration."""
 DESTRUCTIVE_KINDS = frozenset({"damage", "damage-snapshot", "wipe"})
 """The fault kinds that destroy data. They are rare: the disk fault budget allows only one or two per run."""
+OLD_LEVELS = (RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5)
+"""The feature levels of the releases whose data passes the level gate."""
 SPAN: Micros = 30 * SECOND
 """The default virtual duration of the fault phase."""
 
@@ -132,7 +135,7 @@ def generate_cluster_plan(seed: int, tier: Tier, *, span: Micros = SPAN) -> Plan
         early=random.choice((0, 400, 1_000)),
         machine=machine(seed) if tier == "node" else "key-value",
         last_release=last_release,
-        founded_early=tier == "node" and Random(f"{seed}/founded").random() < 0.2,
+        old_level=_old_level(seed) if tier == "node" else 0,
         started=random.choice((10 * SECOND, 2**31 * 1_000 - 10 * SECOND, 2**53 - 10 * SECOND)),
         snapshot=snapshotting(separate, tier, names),
         workload=msgspec.structs.replace(
@@ -203,6 +206,12 @@ def _kinds(random: Random, tier: Tier) -> list[str]:
     if any(kind.startswith("failpoint") for kind in chosen) and not {"kill", "stop"} & {*chosen}:
         chosen.append(random.choice(("kill", "stop")))
     return chosen
+
+
+def _old_level(seed: int) -> int:
+    """Choose the level of an old release for a fifth of the seeds, and otherwise 0."""
+    random = Random(f"{seed}/founded")
+    return random.choice(OLD_LEVELS) if random.random() < 0.2 else 0
 
 
 def _priorities(random: Random, voters: int) -> tuple[int, ...]:

@@ -10,6 +10,7 @@ from jepsen_like.sim.machines.kv_v1 import LOCAL_ERROR_TEXT
 from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.ids import META_GROUP, GroupId, NodeId
+from raftlog.past.levels import RELEASE_0_4
 from raftlog.util.failpoints import FailpointError
 from raftlog.util.log_events import LogEvent
 
@@ -71,7 +72,8 @@ class EventLog:
             case LogEvent.REPLAY_DIFFERS | LogEvent.OLD_FAULT:
                 may_differ = context.diverged or self._name in context.groups[group].machines.overruled_by
                 may_differ = may_differ or self._has_unknown_library(group)
-                if not (may_differ if kind is LogEvent.REPLAY_DIFFERS else context.plan.last_release):
+                lacks_results = context.plan.last_release or 0 < context.plan.old_level < RELEASE_0_4
+                if not (may_differ if kind is LogEvent.REPLAY_DIFFERS else lacks_results):
                     context.fail_run(Violation("I5", f"{self._name} raises a false alarm: {text}"))
                 context.trace.count(f"event/{kind}")
                 self._on_replay_alarm()

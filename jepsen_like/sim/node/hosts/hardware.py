@@ -56,6 +56,8 @@ class Hardware:
         """Whether the node has the option `--cluster`."""
         self.release = -1 if name in context.plan.last_release else 0
         """The raftlog release that the next process runs: -1 is the previous, 0 the current, 1 the next."""
+        self.old_level = 0 if non_member else context.plan.old_level
+        """The feature level of an old release that the host runs before `release`, or 0."""
         self.moves = 0
         """The number of the last readdressing that was written to the host's directory."""
         self.skipped: dict[GroupId, tuple[CommandId, ...]] = {}

@@ -17,6 +17,7 @@ from jepsen_like.sim.node.context import NodeTierContext
 from jepsen_like.sim.node.disks.integrity import DiskIntegrity, ExpectedDisk
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.hosts.codes import report_run
+from jepsen_like.sim.node.hosts.gate_check import GateCheck
 from jepsen_like.sim.node.placement.replicas import OldFrame
 from jepsen_like.sim.notation import KIND_NAMES
 from jepsen_like.sim.verdict import Violation
@@ -186,6 +187,7 @@ class ObservedNode(Node):
         )
         observer.silent = self._silent
         observer.is_void = partial(runs_in_a_later_library, self._replicas[group])
+        observer.gate = GateCheck(self._context, self._name, self._replicas[group])
         observer.start()
         self._on_open(group)
         deployer = self._replicas[group].deployer
@@ -342,6 +344,7 @@ class GroupObserver:
         self._core = core
         self._integrity = integrity
         self._expected: ExpectedDisk
+        self.gate: GateCheck
         self.silent = False
         """Whether reporting has stopped, because the process is dead or the run has failed."""
         self.is_void: Callable[[], bool] = bool
@@ -383,6 +386,7 @@ class GroupObserver:
 
     def _observe(self) -> None:
         self._checker.observe(self._id)
+        self.gate.observe()
         if self._group.replicas is not None:
             self._group.replicas.check_membership(self._context.checker.log)
         state = self._core.state
@@ -446,6 +450,7 @@ class GroupObserver:
 
     def _check_write(self, write: Write) -> None:
         self._checker.observe(self._id)
+        self.gate.wrote(write.entries)
         self._checker.wrote(self._id, write)
         self._expected.write_queued(write)
 

@@ -89,7 +89,7 @@ def options_of(host: Hardware, failpoints: Failpoints, **more: Any) -> SimOption
         settings=context.plan.settings,
         retention=retention(context.plan.snapshot),
         failpoints=failpoints,
-        level={-1: OLDEST_LEVEL, 0: LEVEL, 1: NEXT_RELEASE.level}[host.release],
+        level=host.old_level or {-1: OLDEST_LEVEL, 0: LEVEL, 1: NEXT_RELEASE.level}[host.release],
         speaks=_PROTOCOLS[host.release],
         **more,
     )
