@@ -78,11 +78,11 @@ def test_clusters_with_older_nodes_do_not_know_them() -> None:
     machine = Plain()
     for _ in range(2):
         with pytest.raises(sqlite3.OperationalError, match="no such function: md5"):
-            machine.run(Context(level=4), sql="select md5('a')")
+            machine.run(Context(level=3), sql="select md5('a')")
         with pytest.raises(sqlite3.OperationalError, match="no such function: var_pop"):
-            machine.run(Context(level=4), sql="select var_pop(1)")
-        assert machine.run(Context(level=4), sql="select floor(1.5)") == 1
-        assert machine.run(Context(level=5), sql="select length(md5('a'))") == 32
+            machine.run(Context(level=3), sql="select var_pop(1)")
+        assert machine.run(Context(level=3), sql="select floor(1.5)") == 1
+        assert machine.run(Context(level=6), sql="select length(md5('a'))") == 32
 
 
 @pytest.mark.parametrize(

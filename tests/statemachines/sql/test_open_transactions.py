@@ -416,8 +416,8 @@ def test_readers_that_have_died_leave_their_place(
 def test_clusters_of_earlier_levels_do_not_know_the_commit() -> None:
     machine = Sql()
     body = encode_call(Sql.transact, Transaction(1, 0), [Step("create table t (x)")])
-    assert machine.apply(body, Context(level=4)) == machine.apply(b"no call", Context(level=4))
-    assert machine.apply(body, Context(level=5)).kind is Kind.OK
+    assert machine.apply(body, Context(level=3)) == machine.apply(b"no call", Context(level=3))
+    assert machine.apply(body, Context(level=6)).kind is Kind.OK
 
 
 REBUILD = [
