@@ -77,17 +77,21 @@ Each of these parts of a script runs atomically, and is limited to 1 MB:
   and before any `pragma foreign_keys`. The referring rows are kept.
 - The rest of the script, if a row comes before the row that it references.
 
-CSV files for .import may use commas, semicolons, tabs or bars; a first line `sep=;` sets the separator. A title, a
-footer and rows of empty cells are skipped and reported. A row that may be either data or a total, or either the header
-or a title, is rejected with its line. Unless the file is UTF-8 or has a byte-order mark, name the encoding:
-`.import stock.csv stock cp1252`.
+CSV files for .import may use commas, semicolons, tabs or bars. If two of them fit equally well, the file is rejected
+until a first line such as `sep=;` sets the separator. A title, rows of empty cells, and a footer below an empty line
+are skipped and reported. Any other last row that is labelled as a total is rejected with its line, as is a row that may
+be either data or a total, or either the header or a title. Unless the file is UTF-8 or has a byte-order mark, name the
+encoding: `.import stock.csv stock cp1252`.
 A new table gets integer, real or boolean columns where that preserves every value, and otherwise text columns:
 
 \b
 - 1,5 and 1.234,50 and 1'234.50 and 5.00- are numbers, if the column shows
   which character is the decimal separator.
 - 1,500 and 1.500 are 1.5 or 1500 if the file's other numbers show which.
-  A comma-separated file implies decimal points. Otherwise they are rejected.
+  If none do, they are rejected, except that 1.500 is 1.5 in a
+  comma-separated file.
+- Unless the file is comma-separated, 1.10 stays text beside decimal commas,
+  or if all numbers with a point may be days and months.
 - 01067, 1E5, 50%, dates, very long numbers, and 3.9 with 3.10 stay text.
 - TRUE and FALSE, also in other languages, become 1 and 0.
 - An empty cell and \\N are null, as are NULL, NA and NaN among numbers.

@@ -45,6 +45,7 @@ _THOUSANDS = re.compile(r"[-+]?[1-9][0-9]{0,2}[.,][0-9]{3}-?")
 _EXPONENT = re.compile(r"e[-+][0-9]+|E[-+][0-9]{2,}")
 """Matches the exponents accepted in a number without a decimal separator. `1E5` may be an apartment or part number."""
 _MONTH = re.compile(r"(?:19|20)[0-9]{2}\.(?:0[1-9]|1[0-2])")
+_IP_ADDRESS = re.compile(r"(?:[12][0-9]{2}\.){3}[12][0-9]{2}")
 _LEADING_ZEROS = re.compile(r"0[0-9]+")
 _DATE = re.compile(r"[0-9]{1,4}([-./])[0-9]{1,2}\1[0-9]{1,4}\b.*|[0-9]{1,2}:[0-9]{2}\b.*", re.DOTALL)
 _AMOUNT = re.compile(r"(?:[A-Z]{3}\b)?[^A-Za-z]*[0-9][^A-Za-z]*(?:\b[A-Z]{3})?")
@@ -133,7 +134,7 @@ def _kind_of(cell: str) -> CellKind:
     group, decimal, _, exponent = number_match.groups("")
     if not _keeps_value(text, NumberFormat(decimal or ".", group)):
         return CellKind("digits")
-    if exponent and not decimal and not _EXPONENT.fullmatch(exponent):
+    if (exponent and not decimal and not _EXPONENT.fullmatch(exponent)) or _IP_ADDRESS.fullmatch(text):
         return CellKind("code")
     if not (decimal or exponent):
         return _kind_of_integer(text, group)

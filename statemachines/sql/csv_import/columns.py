@@ -27,6 +27,8 @@ CellReader = Callable[[str], CellValue]
 
 _MANY_PLACES = 4
 """The number of decimal places that rules out version numbers. Coordinates have at least this many."""
+_DAY_AND_MONTH = re.compile(r"\s*(?:[12]?[1-9]|[123]0|31)\.(?:0?[1-9]|1[0-2])\s*")
+_OTHER_SEPARATOR = {".": ",", ",": "."}
 _NUMBER_KINDS = frozenset(["integer", "real", "doubt", "month", "weak"])
 _TEXT_TYPES = re.compile(r"(?!.*int)(?:$|.*(?:char|clob|text|blob))", re.IGNORECASE)
 """Declared types whose columns keep text as it is."""
@@ -39,17 +41,25 @@ _REAL_TYPES = re.compile(r"(?!.*int).*(?:real|floa|doub)", re.IGNORECASE)
 class Column:
     """The kinds of cells in one column, and the type that follows from them."""
 
-    def __init__(self, name: str, number: int, declared: str | None, *, may_be_mixed: bool) -> None:
-        """Create a column. `number` counts from 1, and `declared` is the SQL type if the table already exists."""
+    def __init__(
+        self, name: str, number: int, declared: str | None, *, may_be_mixed: bool, has_commas: bool
+    ) -> None:
+        """Create a column. `number` counts from 1, and `declared` is the SQL type if the table already exists.
+
+        `has_commas` says whether the file is comma-separated.
+        """
         self.name = name
         self.number = number
         self._declared = declared
+        self._has_commas = has_commas
         self._may_be_mixed = may_be_mixed
         self._is_mixed = False
         """Whether the name is marked as `notation` describes, and some cell is a number in that notation."""
         self.file_format = NumberFormat("", "")
         """The separators that the whole file proves, as `file_format` returns them."""
         self.first_cells: dict[CellKind, tuple[int, str]] = {}
+        self.may_be_dates = not has_commas
+        """Whether each number may be a day and a month, as 1.10 is where the decimal separator is a comma."""
         self._places = set[int]()
         self._has_padding = False
         self._keeps_text = declared is None or _TEXT_TYPES.match(declared) is not None
@@ -76,6 +86,8 @@ class Column:
                 is_unexpected = self.types <= _NUMBER_KINDS | {"date"} and not self._is_mixed
             self.first_cells[kind] = line, cell
             self._is_text = "text" in self.types and self._keeps_text
+        if self.may_be_dates and kind.type != "missing":
+            self.may_be_dates = _DAY_AND_MONTH.fullmatch(cell) is not None
         places = cell.rpartition(".")[2]
         if kind.type in ("real", "doubt") and kind.decimal == "." and places.isdigit():
             self._places.add(len(places))
@@ -131,12 +143,15 @@ class Column:
         return words in BOOLEAN_PAIRS or words <= BOOLEAN_PAIRS[0]
 
     def _has_amounts(self) -> bool:
-        """Return whether the numbers are quantities, and not versions such as 3.9 and 3.10.
+        """Return whether the numbers are quantities, and not versions or dates, in which 3.10 differs from 3.1.
 
-        Programs write quantities either with a fixed number of decimal places or without trailing zeros.
+        Quantities with trailing zeros have a fixed number of decimal places, and the file's decimal separator.
         """
-        are_releases = self._has_padding and len(self._places) > 1 and max(self._places) < _MANY_PLACES
-        return self._style() is not None and not are_releases and not self._odd_signs()
+        if (style := self._style()) is None or self._odd_signs():
+            return False
+        loses_zeros = style.decimal == "." and self._has_padding and max(self._places) < _MANY_PLACES
+        has_points = self._has_commas or self.file_format.decimal == "."
+        return not loses_zeros or (len(self._places) == 1 and has_points)
 
     def _odd_signs(self) -> set[str]:
         """Return the unusual signs that occur only on integers, which suggests grades or phone numbers."""
@@ -167,7 +182,8 @@ class Column:
         """
         style = self._style()
         if style is None and self.has_numbers_as_text and "weak" not in self.types:
-            line, cell = max(place for kind, place in self.first_cells.items() if kind.decimal)
+            places = ((kind.type == "doubt", *at) for kind, at in self.first_cells.items() if kind.decimal)
+            _, line, cell = max(places)
             why = "write the column's numbers with one decimal separator and no thousands separators"
             why += f", or create the table first, with {self.name!r} as text"
             raise BadCell(line, self.number, f"{cell!r} can be read in more than one way: {why}")
@@ -240,9 +256,15 @@ class Column:
 
 def file_format(columns: Sequence[Column], separator: str) -> NumberFormat:
     """Return the decimal and thousands separators that a file's numbers agree on. Either may be empty."""
-    kinds = [kind for column in columns for kind in column.first_cells if kind.type in ("real", "integer")]
-    decimals = {kind.decimal for kind in kinds} - {""}
-    groups = {kind.group for kind in kinds} - decimals - {"", " "}  # phone numbers have plain spaces too
-    if separator == ",":
-        decimals.add(".")
-    return NumberFormat(*(min(each) if len(each) == 1 else "" for each in (decimals, groups)))
+    decimals, is_proven = {"."} if separator == "," else set[str](), False
+    for column in columns:
+        if not column.may_be_dates:
+            kinds = (kind for kind in column.first_cells if kind.type in ("real", "integer"))
+            shown = {kind.decimal or _OTHER_SEPARATOR.get(kind.group, "") for kind in kinds} - {""}
+            decimals |= shown
+            is_proven |= bool(shown) and column.types <= _NUMBER_KINDS
+    if len(decimals) != 1:
+        return NumberFormat("", "")
+    # Only numbers prove a thousands separator, because Google Sheets writes decimal commas in comma-separated files.
+    [decimal] = decimals
+    return NumberFormat(decimal, _OTHER_SEPARATOR[decimal] if is_proven else "")

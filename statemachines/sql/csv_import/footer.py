@@ -1,6 +1,6 @@
 """Finds the notes and totals below a CSV table, and rejects a row that may be either data or a total.
 
-A word such as "Total" proves nothing, because it may be a name, and neither does a number that equals the sum above it.
+Only an empty line, a label and the right sums together prove a total. A label such as "Total" may also be a name.
 """
 
 import re
@@ -21,6 +21,8 @@ _WORDS = (
 )
 _LABEL = re.compile(rf"\W*(?:{_WORDS}|all)\W*", re.IGNORECASE)
 _IN_LABEL = re.compile(rf"\b(?:{_WORDS})\b|^all$", re.IGNORECASE)
+_QUALIFIER = re.compile(r"\(.*\)|[0-9]+|(?<=\s)[A-Z]{3}\b")
+"""Matches what a total's label may add: a remark, a year or a currency."""
 _NOTE = re.compile(
     r"\b(?:copyright|confidential|created|generated|source|quelle|fuente|rows?|records?|total|sum|balance|summe|"
     r"saldo|endsaldo|kontostand|solde)\b",
@@ -55,14 +57,21 @@ def is_worded_like_footer(row: Row) -> bool:
     return bool(_LABEL.fullmatch(_label(row)) or (is_lone and _NOTE.search(_label(row))))
 
 
-def check_totals(rows: Iterable[Row], suspects: set[int], footer: Sequence[Row], last_line: int) -> None:
+def check_last_row(row: Row, names: Sequence[str]) -> None:
+    """Raise `BadCell` if a table's last row is labelled as a total, such as "Total" or "Total hours" below "hours"."""
+    known = set(re.findall(r"\w+", " ".join(names).lower()))
+    words = re.findall(r"[\w-]+", _QUALIFIER.sub("", _label(row)).lower())
+    rest = " ".join(word for word in words if word not in known or _LABEL.fullmatch(word))
+    if _LABEL.fullmatch(_label(row)) or (has_total_word(row) and _LABEL.fullmatch(rest)):
+        raise _total_error(row)
+
+
+def check_totals(rows: Iterable[Row], suspects: set[int], footer: Sequence[Row]) -> None:
     """Raise `BadCell` if a row in one of the lines `suspects` sums up other rows, or a total in the footer does not."""
     whole, section = _Sums(), _Sums()  # a subtotal covers the rows since the last gap
     previous: Row | None = None
     for row in rows:
-        if row.line in suspects and any(
-            sums.match(row, is_last=row.line == last_line) for sums in (whole, section)
-        ):
+        if row.line in suspects and any(sums.match(row, min_terms=2) for sums in (whole, section)):
             raise _total_error(row)
         if previous and gap(previous, row):
             section = _Sums()
@@ -73,7 +82,7 @@ def check_totals(rows: Iterable[Row], suspects: set[int], footer: Sequence[Row],
         if (
             previous
             and not _is_note(row, previous, len(previous.cells))
-            and not whole.match(row, is_last=True)
+            and not whole.match(row, min_terms=1)
         ):
             raise _total_error(row)
 
@@ -89,7 +98,7 @@ class _Sums:
             total, terms = self._sums[place]
             self._sums[place] = total + number, terms + 1
 
-    def match(self, row: Row, *, is_last: bool) -> bool:
+    def match(self, row: Row, *, min_terms: int) -> bool:
         """Return whether a row has the sums: in any column if its label says so, or else in all that have numbers."""
         is_named, matches = _LABEL.fullmatch(_label(row)) is not None, defaultdict[int, bool](bool)
         for place, number in _numbers(row):
@@ -97,9 +106,7 @@ class _Sums:
             # A report rounds each fraction, and sums the exact values.
             exponent = int(number.as_tuple().exponent)
             rounding = min(Decimal(terms).scaleb(exponent) / 2, abs(number) / 1000) if exponent < 0 else 0
-            matches[place[0]] |= (
-                terms >= (1 if is_named and is_last else 2) and abs(total - number) <= rounding
-            )
+            matches[place[0]] |= terms >= min_terms and abs(total - number) <= rounding
         return any(matches.values()) and (is_named or all(matches.values()))
 
 

@@ -23,6 +23,7 @@ from statemachines.sql.csv_import.cells import kind_of
 from statemachines.sql.csv_import.columns import CellReader, CellValue, Column, file_format
 from statemachines.sql.csv_import.footer import (
     MAX_FOOTER_ROWS,
+    check_last_row,
     check_totals,
     gap,
     has_total_word,
@@ -182,10 +183,12 @@ def _read_plan(sheet: Sheet, existing: dict[str, tuple[str, str]], progress: Bin
             suspects.add(row.line)
         is_all_quoted = is_all_quoted and all(type(cell) is Quoted for cell in row.cells)
         rows, unlabelled, last, last_gap = rows + 1, unlabelled + (not row.cells[0].strip()), row, lines
+    if rows > 1:
+        check_last_row(last, sheet.names)
     if last.line == gap_line or (unlabelled == 1 and not last.cells[0].strip()):
         suspects.add(last.line)
     if suspects or sheet.footer:
-        check_totals(sheet.rows(), suspects, sheet.footer, last.line)
+        check_totals(sheet.rows(), suspects, sheet.footer)
     number_format = file_format(columns, sheet.separator)
     for column in columns:
         column.file_format = number_format
@@ -216,7 +219,7 @@ def _column(name: str, number: int, existing: dict[str, tuple[str, str]], sheet:
         raise CannotImport(f"the header names a column {name!r}, and the table has {listed}")
     name, declared = existing.get(name.lower(), (name, None))
     is_marked = sheet.has_own_notation and type(sheet.header.cells[number - 1]) is Quoted
-    return Column(name, number, declared, may_be_mixed=is_marked)
+    return Column(name, number, declared, may_be_mixed=is_marked, has_commas=sheet.separator == ",")
 
 
 def _create_table(client: BlockingCalls, table: str, columns: Sequence[Column]) -> None:

@@ -31,6 +31,8 @@ _NO_SEPARATOR = "\udc00"
 """The separator for a single-column file: a character that no decoded text contains."""
 _PREAMBLE = re.compile(r'"?(?:sep=(.)"?[\r\n]*$|#TYPE )', re.IGNORECASE)
 """Matches a first line in which Excel names the separator, or PowerShell the type."""
+_PUNCTUATION = re.compile(r'"[^"]*"|[,;] |(?<=[0-9]),(?=[0-9])')
+"""Matches where a separator may be part of a cell: within quotes, before a space, or as a comma within a number."""
 _OTHER_FORMATS = {
     rb"PK\x03\x04|\xd0\xcf\x11\xe0": "it is a workbook or an archive: save the sheet as CSV UTF-8",
     rb"\x1f\x8b": "it is compressed: unpack it with gunzip",
@@ -56,22 +58,24 @@ class Sheet:
         if _MARKUP.match(first := next(self._lines(file), "")):
             raise CannotImport("it is a web page, XML or JSON: save the table as CSV")
         self._preamble = _PREAMBLE.match(first)
-        # `csv.Sniffer` fails on titles and decimal commas. The comma loses ties, because it often occurs in text.
-        self.separator = (self._preamble and self._preamble[1]) or max(";\t|,", key=self._rate_separator)
+        separators: list[str] = [self._preamble[1]] if self._preamble and self._preamble[1] else []
+        self.separator, *rivals = separators or self._best_separators()
         sample = self._sample(self.separator, quotes)
         if not sample:
             deque(self._read(file, self.separator, quotes), 0)  # may raise a more specific error
             raise CannotImport("it has no rows")
-        # A single column of numbers such as 1,5 has commas that separate nothing.
-        if (
-            len(sample[0].cells) == 1
-            and all(is_number(",".join(row.cells)) for row in sample[1:])
-            and self.separator == ","
-        ):
-            sample = self._sample(_NO_SEPARATOR, quotes)
+        # A single column of numbers such as 1,5 has commas that separate nothing, and so may its name: "Price, EUR".
+        if self.separator == "," and all(is_number(row.lines[0]) for row in sample[1:]):
+            if len(sample[0].cells) == 1:
+                sample = self._sample(_NO_SEPARATOR, quotes)
+            elif sample[1:] and not self._preamble and ", " in sample[0].lines[0]:
+                rivals = [";"]
         self.header = _find_header(sample, known_names)
         if len(self.header.cells) == 1:
             self.separator = _NO_SEPARATOR
+        elif rivals:
+            why = f"the separator may be {self.separator!r} or {rivals[0]!r}"
+            raise CannotImport(f"line {self.header.line}: {why}: name it in a new first line, such as sep=;")
         source = self.header.lines[0]
         self._skips_spaces = source.count(self.separator) == source.count(f"{self.separator} ") > 0
         self.has_title = self.header is not sample[0]
@@ -195,13 +199,22 @@ class Sheet:
             rows.extend(row for row in first if any(map(str.strip, row.cells)))
         return rows
 
-    def _rate_separator(self, separator: str) -> tuple[int, int]:
-        """Rank a separator by how many rows have the most common width, and then by that width."""
-        rows = self._sample(separator, self._quotes)
-        if separator == "\t" and rows and len(rows[0].cells) > 1:  # such files often have no quoting
-            rows = self._sample(separator, "plain")
-        widths = Counter(len(row.cells) for row in rows if len(row.cells) > 1)
-        return max(((rows, width) for width, rows in widths.items()), default=(0, 0))
+    def _best_separators(self) -> list[str]:
+        """Return the separators with the best evidence. `csv.Sniffer` fails on titles and decimal commas.
+
+        A separator should give most rows the same width, and be more than punctuation. The width itself proves nothing.
+        """
+        evidence = dict[str, tuple[bool, int]]()
+        for separator in ";\t|,":
+            rows = self._sample(separator, self._quotes)
+            if separator == "\t" and rows and len(rows[0].cells) > 1:  # such files often have no quoting
+                rows = self._sample(separator, "plain")
+            widths = Counter(len(row.cells) for row in rows if len(row.cells) > 1)
+            separates = any(separator in _PUNCTUATION.sub("", "".join(row.lines)) for row in rows)
+            evidence[separator] = separates, max(widths.values(), default=0)
+        max_rows = max(rows for _, rows in evidence.values())
+        best = max(each for each in evidence.values() if each[1] > max_rows / 2 or not max_rows)
+        return [separator for separator, each in evidence.items() if each == best]
 
 
 def _find_header(rows: Sequence[Row], known_names: Container[str]) -> Row:
@@ -222,7 +235,8 @@ def _find_header(rows: Sequence[Row], known_names: Container[str]) -> Row:
     may_be_header = not gap and 1 < extents[at - 1] == width - 1
     if may_be_header or not (gap > min(gaps, default=0) or _has_names(rows[at], rows[at + 1 :], known_names)):
         why = f"the header may be this line or line {rows[at].line}: name all {width} columns here"
-        raise BadCell(rows[0].line, extents[0] + 1, f"{why}, or write an empty line below a title")
+        why += ", or write an empty line below a title, or set the separator in a first line such as sep=,"
+        raise BadCell(rows[0].line, extents[0] + 1, why)
     return rows[at]
 
 

@@ -3,6 +3,7 @@
 import csv
 import io
 import os
+import re
 import tempfile
 import threading
 from decimal import Decimal
@@ -108,6 +109,34 @@ PROGRAMS = {
     "commas, and semicolons in quotation marks": ('"a;b","c"\n"1;2","3"\n', [["1;2", 3]]),
     "Google Sheets, German": ('a,b\nx,"2,50"\ny,"3,00"\n', [["x", 2.5], ["y", 3.0]]),
     "thousands that another column shows": ("a;b\n1.234,5;1.200\n2;3\n", [[1234.5, 1200], [2, 3]]),
+    "thousands beside decimal points": ('a,b\n1.5,"1,234"\n2.25,"12,345"\n', [[1.5, 1234], [2.25, 12345]]),
+    "thousands beside decimal commas": ("a;b\n1,50;1.200\n12,00;3\n", [[1.5, 1200], [12.0, 3]]),
+    "thousands above decimal commas": ("a;b\nx;1.500\ny;2,5\n", [["x", 1500.0], ["y", 2.5]]),
+    "thousands in one column": ("Preis\n1.200\n12,00\n", [[1200.0], [12.0]]),
+    "decimals beside millions": ("a\tb\n1,234,567\t1.250\n", [[1234567, 1.25]]),
+    "addresses beside decimal commas": ("a;b\n192.168.178.101;1,5\n", [["192.168.178.101", 1.5]]),
+    "days and months": ("Tag;Wert\n1.10;5\n2.10;7\n", [["1.10", 5], ["2.10", 7]]),
+    "days and months, and thousands": ("a;b;c\n1.10;1,5;1.200\n", [["1.10", 1.5, 1200]]),
+    "versions beside decimal commas": ("a;b\n1.10;1,5\n1.20;2\n", [["1.10", 1.5], ["1.20", 2.0]]),
+    "prices with semicolons": ("a;b\n1.10;1.10\n2.50;2.10\n", [[1.1, 1.1], [2.5, 2.1]]),
+    "prices with commas": ("a,b\nx,1.10\ny,2.10\n", [["x", 1.1], ["y", 2.1]]),
+    "prices beside lists": ('a,b\n"8,9",2.50\nall sizes,3.00\n', [["8,9", 2.5], ["all sizes", 3.0]]),
+    "units after commas": ("Gewicht, kg;Preis, EUR\n0,5;1,50\n1,2;2,75\n", [[0.5, 1.5], [1.2, 2.75]]),
+    "units after commas, and tabs": ("t, s\tU, V\n0,1\t1,50\n", [[0.1, 1.5]]),
+    "commas in every cell": ("Name, Vorname;PLZ, Ort\nKurz, Bo;89073, Ulm\n", [["Kurz, Bo", "89073, Ulm"]]),
+    "commas in every line, and a title": (
+        "Kunden, Mai\n\nName, Vorname;Ort\nKurz, Bo;Ulm\nLang, Al;Bonn\n",
+        [["Kurz, Bo", "Ulm"], ["Lang, Al", "Bonn"]],
+    ),
+    "semicolons in every line": ("id,size; unit; note\n1,5; kg; new\n", [[1, "5; kg; new"]]),
+    "quoted semicolons in every line": ('id,"a;b;c"\n1,"x;y;z"\n', [[1, "x;y;z"]]),
+    "lists with semicolons": ("id,tags\n1,a;b;c\n2,d;e;f\n", [[1, "a;b;c"], [2, "d;e;f"]]),
+    "two separators, and the first line": ("sep=,\na,b;c\nx,y;z\n", [["x", "y;z"]]),
+    "one column with a unit, and the first line": ("sep=;\nPreis, EUR\n1,50\n", [[1.5]]),
+    "years as names": ("2023,2024\n1,2\n", [[1, 2]]),
+    "bars with spaces": ("a | b\nx,y | 1\nz,w | 2\n", [["x,y ", 1], ["z,w ", 2]]),
+    "two columns of integers": ("x,y\n1,50\n2,75\n", [[1, 50], [2, 75]]),
+    "two columns of integers, by hand": ("x, y\n1, 50\n2, 75\n", [[1, 50], [2, 75]]),
     "thousands with no-break spaces": ("a;b\n1\xa0234,5;1\xa0200\n", [[1234.5, 1200]]),
     "one column of numbers": ("Price\n1,50\n12\n1.234,56\n", [[1.5], [12], [1234.56]]),
     "one column of text": ('note\nDoe, John\nx;\n""\na|b|c\n', [["Doe, John"], ["x;"], [""], ["a|b|c"]]),
@@ -267,7 +296,21 @@ REFUSED = {
     "a\0,\0b\0": "line 1, column 2: a zero byte, as in binary data or in UTF-16 without a byte-order mark",
     'a,b\nx,"1,234"\n': "line 2, column 2: '1,234' can be read in more than one way",
     'a,b,c\nx,1.500,"2,50"\n': "line 2, column 2: '1.500' can be read in more than one way",
-    "a;b\nx;1.500\ny;2,5\n": "line 3, column 2: '2,5' can be read in more than one way",
+    'a,b\nx,1.500\ny,"2,5"\n': "line 2, column 2: '1.500' can be read in more than one way",
+    "day;mass\n1.10;1,500\n": "line 2, column 2: '1,500' can be read in more than one way",
+    "day;count\n1.11;1.200\n": "line 2, column 2: '1.200' can be read in more than one way",
+    "a\tb\n1,2\t1.250\nnone\t1.375\n": "line 2, column 2: '1.250' can be read in more than one way",
+    "a,b;c,d\nw,x;y,z\n": "line 1: the separator may be ';' or ',': name it in a new first line",
+    "a|b\tc\nx|y\tz\n": r"line 1: the separator may be '\\t' or '\|'",
+    "a, b; c\nx, y; z\n": "line 1: the separator may be ';' or ','",
+    "a, b\nx, p;q\ny, r;s\n": "line 1, column 2: the header may be this line or line 2: .* sep=,",
+    "Preis, EUR\n1,50\n2,75\n": "line 1: the separator may be ',' or ';'",
+    "task,hours\na,1:30\nb,2:15\nTotal,3:45\n": "line 4, column 1: the row looks like a total",
+    "task,hours\na,1:30\nb,2:15\nTotal Hours,3:45\n": "line 4, column 1: the row looks like a total",
+    "a,b\nx,0.33\ny,0.33\nz,0.33\nTotal,1.00\n": "line 5, column 1: the row looks like a total",
+    "a,b\nx,1\ny,2\nGrand total 2026 (net),9\n": "line 4, column 1: the row looks like a total",
+    "name,number\nShell,3\nBP,5\nTotal,7\n": "line 4, column 1: the row looks like a total",
+    "name,number\ntea,0\nrice,0\nTotal,0\n": "line 4, column 1: the row looks like a total",
     "a;b\nx;1,5\ny;1.5\n": "line 3, column 2: '1.5' can be read in more than one way",
     'name,mass\n,kg\n"Lee, Ann",60\nbob,70\n': "line 2, column 2: the row looks like units",
     "Details,Values\nitem,count\ntea,3\nrice,7\n": "line 2, column 2: the row looks like units or more column",
@@ -340,12 +383,12 @@ def test_a_total_below_an_empty_line_is_skipped(load) -> None:
 @pytest.mark.parametrize(
     "rows",
     [
-        "Shell,3\nBP,5\nTotal,7",
+        "Total,7",
+        "Shell,3\nBP,5\nTotal,7\nEsso,1",
         "Shell,3\nTotal,3\nBP,5",
         "tea,1\nrice,2\ncocoa,3",
         "tea,1\nrice,2\n\ncocoa,4",
         "1984,5\nTotal Recall,5",
-        "tea,0\nrice,0\nTotal,0",
     ],
 )
 def test_data_with_one_sign_of_a_total_is_imported(rows, load) -> None:
@@ -404,7 +447,19 @@ def test_written_csv_is_read_back_or_refused(rows, separator, quoting) -> None:
     found = client.select()
     assert len(found) == len(rows)
     for cells, (_, *values) in zip(rows, found, strict=True):
-        assert all(map(_is_same, cells, values)), (cells, values)
+        for cell, value in zip(cells, values, strict=True):
+            assert _is_same(cell, value) or _is_thousands(cell, value, rows), (cells, values)
+
+
+def _is_thousands(cell: str, value: object, rows: list[tuple[str, str]]) -> bool:
+    """Return whether a cell such as 1,345 was read as 1345 in a file that has a number with the other separator."""
+    if not (match := re.fullmatch(r"\s*([-+]?[0-9]{1,3})([.,])([0-9]{3})(-?)\s*", cell)):
+        return False
+    other = "," if match[2] == "." else "."
+    is_shown = any(
+        re.search(rf"[{other}][0-9]|[0-9](?:,[0-9]{{3}}){{2}}", each) for row in rows for each in row
+    )
+    return is_shown and value == int(match[4] + match[1] + match[3])
 
 
 def _is_same(cell: str, value: object) -> bool:
