@@ -175,6 +175,8 @@ class SnapshotSchedule:
         self._count = 0
         self._written = 0
         self._last_failure = ""
+        self._tried_versions = applier.versions
+        """The versions of the state at the last attempt."""
         is_ever_in_memory = any(
             traits_of(each).fits_in_memory for each in _lineage(applier.class_versions.newest)
         )
@@ -415,6 +417,9 @@ class SnapshotSchedule:
 
     def due(self, now: Micros) -> bool:
         """Return whether a snapshot is due. Also abort a running replay that has fallen too far behind."""
+        if not self._busy and self._tried_versions != self._applier.versions:
+            # A new feature level or a migration rebuilds the state, so an earlier failure says nothing about it.
+            self._tried_versions, self._not_before, self.problem = self._applier.versions, now, None
         if self._is_due_by_log(now):
             self._is_early = False
             return True
@@ -552,7 +557,7 @@ class SnapshotSchedule:
     def _choose_maker(self, applier: Applier, point: StatePoint, now: Micros) -> SnapshotMaker | None:
         """Choose between capture and replay for the snapshot at `point`. Return None if neither is possible."""
         replay = None if self._prefers_capture else self._replay_maker(point)
-        self._prefers_capture = False
+        self._prefers_capture, self._tried_versions = False, applier.versions
         newest = self._context.wal.snapshots.newest(self._group)
         size, is_strict = 0 if newest is None else newest.size, has_extended_state(applier.machine)
         max_captured = MAX_COMPARED_BYTES if is_strict else SMALL_STATE

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
@@ -10,11 +11,12 @@ import pytest
 
 from raftlog import command
 from raftlog.core.ids import META_GROUP, EntryId, GroupId, Index
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, OLDEST_LEVEL
 from raftlog.node.snapshots import schedule
 from raftlog.node.snapshots.retention import Retention
 from tests.raftlog.node.snapshots.support import ControlledBuilder, controlled_builder_test, run_scenario
 from tests.support.cluster import SMALL, Host, SimulatedCluster, add, additions, cluster_test, submit
+from tests.support.polling import until
 from tests.support.scenarios import simulated
 from tests.support.tally import Tally
 
@@ -362,3 +364,39 @@ async def test_the_problem_of_a_changed_state_ends_when_the_level_rises(world: S
         assert [
             each.name for each in first.node.replica(META_GROUP).snapshot_schedule.conditions()
         ] == problems
+
+
+@dataclass
+class Guest:
+    name: str
+
+
+class Sharing(Tally):
+    """Keeps one object in two places, which a restore separates. Because of the set, that fails a snapshot."""
+
+    by_name: dict[str, Guest]
+    in_order: list[Guest]
+    tags: set[str]
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.by_name, self.in_order, self.tags = {}, [], set()
+
+    @command
+    def add(self, name: str, amount: int) -> int:
+        self.by_name[name] = guest = Guest(name)
+        self.in_order.append(guest)
+        return super().add(name, amount)
+
+
+@cluster_test(machine=Sharing, nodes=1, level=OLDEST_LEVEL - 1)
+async def test_a_failure_is_forgotten_when_the_level_rises(world: SimulatedCluster) -> None:
+    [host] = world.hosts
+    await add(world, 1)
+    await host.crash()
+    world.level = COMMANDS_ARE_ATOMIC
+    await host.start()
+    await until(lambda: snapshot_ids(host), 30)
+    snapshots = host.node.replica(META_GROUP).snapshot_schedule
+    assert snapshots.progress.failures == 1
+    assert not list(snapshots.conditions())
