@@ -1,6 +1,7 @@
 """`raftlog compare` on a simulated cluster: its result depends neither on when it polls nor on who leads."""
 
 import asyncio
+from unittest.mock import patch
 
 import pytest
 
@@ -8,6 +9,8 @@ from raftlog.admin import state_comparison
 from raftlog.admin.members import Members
 from raftlog.admin.state_comparison import ComparisonResult, compare
 from raftlog.core.ids import META_GROUP
+from raftlog.node.conditions import Condition, Notice
+from raftlog.node.hash_seeds import AWAITS_RESTART, HashSeeds
 from raftlog.node.state_comparison import StateDigests
 from tests.support.cluster import (
     Host,
@@ -170,5 +173,24 @@ async def test_a_state_that_is_replaced_during_its_digest_is_asked_again(
     comparing = asyncio.create_task(compared(world))
     await until(lambda: digests._digested is not None)
     digests._digested = type(machine_of(follower))()
+    result = await comparing
+    assert (len(result.same), result.missing) == (3, ())
+
+
+@pytest.mark.parametrize("poll", [0.1])
+@cluster_test()
+async def test_a_comparison_waits_while_nodes_restart_for_the_hash_seed(
+    world: SimulatedCluster, poll: float
+) -> None:
+    leader, away = leader_of(world), follower_of(world)
+    await away.stop()
+    with patch.object(
+        HashSeeds, "conditions", lambda seeds: [Condition(Notice.AWAITS_RESTART, AWAITS_RESTART)]
+    ):
+        comparing = asyncio.create_task(
+            compare(Members(world.operator(), [f"{leader.name}:2"]), timeout=TIMEOUT)
+        )
+        await asyncio.sleep(5)
+    await away.start()
     result = await comparing
     assert (len(result.same), result.missing) == (3, ())
