@@ -275,7 +275,7 @@ def waiting_versions(view: GroupView) -> Iterator[str]:
         node.name: node.can if view.group == META_GROUP else status.can for node, status in view.replicas
     }
     for name, capability in capabilities.items():
-        if capability.level and (reason := why_too_old(name, capability.level)):
+        if capability.level and (reason := why_too_old(name, capability.level, group_level=group.does.level)):
             yield reason
     for label, in_force, supported in (
         (

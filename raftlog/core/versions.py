@@ -37,6 +37,8 @@ REQUIRES_UNITS = 12
 """The first level at which a command cannot pass a bare number as a duration or as the date of a timer."""
 HOLDS_RESTORED_TIMERS = 12
 """The first level at which only the timers of a restored backup wait for the operator, and later timers run."""
+HOLDS_FAILED_TIMERS = 12
+"""The first level at which a timer from a lower level is held if its command fails, as a new rule may be the cause."""
 KEEPS_DATES = 12
 """The first level at which time without a leader does not delay a timer for a date, by default."""
 TIMERS_WAIT_FOR_SPACE = 12
@@ -85,13 +87,20 @@ FIRST_RELEASE = Versions()
 """The versions that every release supports."""
 
 
-def why_too_old(node: str, level: int) -> str:
+UPGRADE_ALL = "stop all nodes, and upgrade them"
+"""The remedy for a group below `OLDEST_LEVEL` that has members of several releases."""
+
+
+def why_too_old(node: str, level: int, *, group_level: int = OLDEST_LEVEL) -> str:
     """Return why this release cannot work with a node that supports a feature level, or an empty string if it can."""
     if level >= OLDEST_LEVEL:
         return ""
+    remedy = (
+        f"Upgrade {node}" if group_level >= OLDEST_LEVEL else f"No rolling upgrade is possible: {UPGRADE_ALL}"
+    )
     return (
         f"{node} runs too old a release: it offers feature level {level}, and this release works only with level "
-        f"{OLDEST_LEVEL} or higher. Upgrade {node} (`raftlog docs upgrading`)"
+        f"{OLDEST_LEVEL} or higher. {remedy} (`raftlog docs upgrading`)"
     )
 
 

@@ -86,9 +86,11 @@ class HealthMonitor:
         elif names := self._machines.failed_names:
             reason = f"the node cannot run {names[0]}: see `raftlog status`"
         else:
-            reason = next(
-                filter(None, (each.deployer.why_not_ready for each in self._replicas.values())), ""
-            ) or (
+            reasons = (
+                each.deployer.why_not_ready or each.state.level_gate.why_closed
+                for each in self._replicas.values()
+            )
+            reason = next(filter(None, reasons), "") or (
                 "the node knows no leader, or has not yet applied the entries that were committed when it started"
             )
         if self._is_ready == bool(reason):

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from raftlog.core.ids import Index, Micros
 from raftlog.core.leadership.reconfiguration import CatchUp
 from raftlog.core.message import Heartbeat
+from raftlog.core.versions import UPGRADE_ALL
 from raftlog.node.state.replica_state import ReplicaState
 
 
@@ -76,6 +77,8 @@ class ReplicaHealth:
             return fault
         if self._raft.leader is None:
             return "knows no leader"
+        if self._raft.state.is_behind_gate:
+            return f"waits for the feature level to rise (if a member runs too old a release, {UPGRADE_ALL})"
         if self._apply_queue.overruns(self._clock()):
             return "is held up by a long call"
         return "" if self._keeps_up() else "is catching up"

@@ -11,7 +11,7 @@ from typing import Final
 from raftlog.core.entry import EntryKind
 from raftlog.core.ids import NodeId
 from raftlog.core.raft import Raft
-from raftlog.core.versions import OLDEST_LEVEL, why_too_old
+from raftlog.core.versions import OLDEST_LEVEL, UPGRADE_ALL, why_too_old
 from raftlog.node.conditions import Condition, Problem
 from raftlog.node.snapshots.schedule import SnapshotSchedule
 from raftlog.node.state.apply_queue import Applied, ApplyQueue
@@ -110,8 +110,8 @@ class LevelGate:
         if state.disk.full:
             return "when the disk has space"
         return (
-            f"when a majority of the voters runs a release with level {OLDEST_LEVEL} or higher, and has replayed "
-            "its log"
+            f"when the leader and a majority of the voters run a release with level {OLDEST_LEVEL} or higher, and "
+            f"have replayed their logs. If the leader or a member runs too old a release, {UPGRADE_ALL}"
         )
 
     def _rejections(self) -> Iterator[str]:
