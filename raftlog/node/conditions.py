@@ -61,7 +61,7 @@ class Problem(StrEnum):
     STATES_DIFFER = auto()
     """Replicas differ, and a quorum has yet to say which is right."""
     TIMERS_HELD = auto()
-    """Restored timers wait for `raftlog timers resume`."""
+    """Restored or failed timers wait for `raftlog timers resume`."""
     # Of the node.
     CHECK_SKIPPED = auto()
     """A check could not run; `raftlog_check_skipped` names the check."""

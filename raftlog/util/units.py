@@ -101,8 +101,8 @@ def parse_duration(text: str, *, unit: str | None = "s") -> float:
 def unit_needed(name: str, number: float, former_unit: str) -> str:
     """Return the message that rejects a bare number from Python, which earlier releases read as `former_unit`."""
     return (
-        f'{name} is the bare number {number}, and needs a unit: write timedelta(seconds={number}) or "{number}s" for '
-        f"seconds, or timedelta({former_unit}={number})"
+        f"{name} is the bare number {number}, and needs a unit: write timedelta({former_unit}={number}) for what "
+        f'earlier releases made of it, or timedelta(seconds={number}) or "{number}s" if you mean seconds'
     )
 
 

@@ -1,4 +1,4 @@
-"""`raftlog timers`: lists pending timers, and resumes the timers of a restored cluster."""
+"""`raftlog timers`: lists pending timers, and resumes held timers."""
 
 from collections.abc import Callable
 from typing import Final
@@ -25,7 +25,7 @@ _LAST_DATE: Final[Micros] = 253_402_300_799_000_000
 
 @click.group("timers")
 def command() -> None:
-    """List the timers that state machines have set, and resume the timers of a restored cluster."""
+    """List the timers that state machines have set, and resume held timers."""
 
 
 @command.command("list")
@@ -68,10 +68,11 @@ def list_(invocation: Invocation, limit: int) -> None:
 @command.command()
 @click.pass_obj
 def resume(invocation: Invocation) -> None:
-    """Let the timers of a restored backup run. Overdue timers run immediately.
+    """Let held timers run. Overdue timers run immediately.
 
-    A restore holds the backup's timers, because they may already have run in the old cluster. Later timers run without
-    this command, and on any other cluster it changes nothing. Without --machine it applies to all state machines.
+    A restore holds the backup's timers, because they may already have run in the old cluster. A timer from before an
+    upgrade is held if its command fails. Other timers run without this command. Without --machine it applies to all
+    state machines.
 
     The time between the backup and the start of the restored cluster does not count towards a timer, unless the timer
     was set for a date. The command needs the write role for the whole cluster.

@@ -11,9 +11,15 @@ from typing import Any, TypeVar
 
 from raftlog.core.entry import OWN_NODE, Command
 from raftlog.core.ids import GroupId, Index, Micros
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC, HOLDS_RESTORED_TIMERS, TIMERS_WAIT_FOR_SPACE
+from raftlog.core.versions import (
+    COMMANDS_ARE_ATOMIC,
+    HOLDS_FAILED_TIMERS,
+    HOLDS_RESTORED_TIMERS,
+    TIMERS_WAIT_FOR_SPACE,
+)
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.faults import (
+    DeclaredError,
     FaultReport,
     NewerCommandVersion,
     SlowCommand,
@@ -371,12 +377,13 @@ class CommandRunner:
             self.context.ordinal = ordinal
             self.context.begin_again()
 
-    def _apply_timer_changes(self) -> None:
+    def _apply_timer_changes(self, *, by_old_timer: bool = False) -> None:
         """Apply the pending timer changes to the timer table, except those that a declared error drops."""
         context = self.context
+        ends_on_fault = context.level >= HOLDS_FAILED_TIMERS and not by_old_timer
         for change in context.timer_changes:
             if self._takes_effect(change):
-                self.tables.timers.change(change, context.index)
+                self.tables.timers.change(change, context.index, ends_on_fault=ends_on_fault)
                 self.timer_changes.append(change)
                 if context.undo is not None and change.name is None:
                     context.undo.add_timer(self.tables.timers.last_number)
@@ -409,23 +416,41 @@ class CommandRunner:
                 raise
             self._note_fault(error)
             self._discard_effects(ordinal)
-            self._report_timer(timer, error)
+            self._fail_timer(timer, error)
             return FAULT
         finally:
             self.context.table_limit = limit
         if result.kind is Kind.BAD_COMMAND:
-            self._report_timer(timer, TypeError(self.machine.check(timer.call) or "it is no command"))
+            self._fail_timer(timer, TypeError(self.machine.check(timer.call) or "it is no command"))
         elif limit and self.context.level >= TIMERS_WAIT_FOR_SPACE and lacks_space(result):
             self.tables.timers.wait_for_space(timer)
         elif result.kind is not Kind.OK:
-            self._report_timer(timer, error_in(result))
+            self._fail_timer(timer, error_in(result))
+        elif self._is_old(timer):
+            # A repeating timer may break a new rule only in a later run, so its successors count as old too.
+            self._apply_timer_changes(by_old_timer=True)
         return result
 
-    def _report_timer(self, timer: Timer, error: BaseException) -> None:
+    def _is_old(self, timer: Timer) -> bool:
+        """Return whether a timer, or the first of its series, was set under the rules of a lower feature level."""
+        return self.context.level >= HOLDS_FAILED_TIMERS and not timer.ends_on_fault
+
+    def _fail_timer(self, timer: Timer, error: BaseException) -> None:
+        """Report a timer whose call has failed. Hold an old timer, unless its class has planned for the error."""
+        if is_held := self._is_old(timer) and not isinstance(error, DeclaredError):
+            self.tables.timers.hold_failed(timer)
         context, method = self.context, self.machine.method_of(timer.call)
         description = f"the timer {timer.key!r}" if isinstance(timer.key, str) else "a timer"
         self.on_fault(
-            FaultReport(context.index, context.ordinal, method, error, has_caller=False, timer=description)
+            FaultReport(
+                context.index,
+                context.ordinal,
+                method,
+                error,
+                has_caller=False,
+                timer=description,
+                is_timer_held=is_held,
+            )
         )
 
     def _run_on_sessions(self, command: Command) -> Result:

@@ -154,6 +154,8 @@ class FaultReport:
     """Whether a client waits for the result. No client waits for a migration, a timer or the end of a session."""
     timer: str = ""
     """A description of the timer that ran the command; empty if no timer did."""
+    is_timer_held: bool = False
+    """Whether that timer stays pending, and waits for an operator."""
     is_rolled_back: bool = False
     """Whether the command of a caller has changed nothing, because its transaction was rolled back."""
 

@@ -37,6 +37,11 @@ class Timer(msgspec.Struct, frozen=True, array_like=True, order=True, gc=False):
     call: bytes
     trusts_clock: bool
     version: int
+    ends_on_fault: bool = False
+    """False for a timer that was set below `HOLDS_FAILED_TIMERS`, or by the command of such a timer.
+
+    The new timers have the mark, so that a rise of the level changes no table, not even under the seal of a split.
+    """
 
 
 class PendingTimer(msgspec.Struct, frozen=True):
@@ -48,7 +53,7 @@ class PendingTimer(msgspec.Struct, frozen=True):
     method: str
     """The name of the command that the timer runs; empty for a byte-level state machine."""
     is_held: bool = False
-    """Whether the timer is from a backup, and waits for `resume`."""
+    """Whether the timer waits for `resume`, because it is from a backup or has failed after an upgrade."""
 
 
 class Timers(Machine):
@@ -58,7 +63,7 @@ class Timers(Machine):
     once, however often and by whichever leader `fire` is proposed, and only if it is due at that position in the
     log. A timer whose call found no space for its rows has changed nothing, and returns to the table to wait.
 
-    Invariants: each timer is in `_by_key` and in one of the three queues; `since` and `_numbers` are 0 while
+    Invariants: each timer is in `_by_key` and in one of the four queues; `since` and `_numbers` are 0 while
     the table is empty.
     """
 
@@ -70,6 +75,8 @@ class Timers(Machine):
         self._running = _TimerQueue()
         self._held = _TimerQueue()
         """The timers of a backup, which wait for `resume`."""
+        self._failed = _TimerQueue()
+        """The timers from before an upgrade whose calls have failed. They wait for `resume` too."""
         self._waiting = _TimerQueue()
         """The due timers whose changes did not fit on the disks."""
         self._numbers = 0
@@ -107,9 +114,10 @@ class Timers(Machine):
 
     @command
     def resume(self, context: Context) -> int:
-        """Let the timers of a backup run. Returns how many timers are pending."""
-        if self._held:
-            self._running, self._held = _TimerQueue([*self._running, *self._held]), _TimerQueue()
+        """Let the held timers run. Returns how many timers are pending."""
+        if self._held or self._failed:
+            self._running = _TimerQueue([*self._running, *self._held, *self._failed])
+            self._held, self._failed = _TimerQueue(), _TimerQueue()
         if self._by_key:
             self.since = context.index
         return len(self._by_key)
@@ -124,7 +132,7 @@ class Timers(Machine):
                 timer.key if isinstance(timer.key, str) else None,
                 self.log_time_of(timer),
                 method_name_in(timer.call),
-                timer in self._held,
+                timer in self._held or timer in self._failed,
             )
             for timer in islice(self.in_order(), limit)
         ]
@@ -156,7 +164,7 @@ class Timers(Machine):
         return None if timer is None else timer.call
 
     def is_held(self, name: str) -> bool:
-        """Return whether the timer with this name waits for `resume`."""
+        """Return whether the timer with this name is from a backup, and waits for `resume`."""
         if not self._held:
             return False
         timer = self._by_key.get(stored_name(name))
@@ -166,6 +174,16 @@ class Timers(Machine):
     def held_count(self) -> int:
         """The number of timers that `hold` has set aside."""
         return len(self._held)
+
+    @property
+    def failed_count(self) -> int:
+        """The number of timers that `hold_failed` has set aside."""
+        return len(self._failed)
+
+    @property
+    def first_failed(self) -> Timer | None:
+        """The earliest timer that `hold_failed` has set aside."""
+        return next(self._merge(*self._failed.lists), None)
 
     @property
     def waiting_count(self) -> int:
@@ -188,9 +206,16 @@ class Timers(Machine):
 
     def wait_for_space(self, timer: Timer) -> None:
         """Take back the timer that has just fired, because its call has changed nothing for lack of space."""
+        self._take_back(timer, self._waiting)
+
+    def hold_failed(self, timer: Timer) -> None:
+        """Take back the timer that has just fired and failed, and set it aside until `resume`."""
+        self._take_back(timer, self._failed)
+
+    def _take_back(self, timer: Timer, queue: _TimerQueue) -> None:
         self.since, self._numbers = self._counters_before_fire
         self._by_key[timer.key] = timer
-        self._waiting.add(timer)
+        queue.add(timer)
 
     def is_unsorted_backup(self, restored_at: Index) -> bool:
         """Return whether the table may have timers of a backup that `hold` has not set aside, so that none may run.
@@ -201,7 +226,7 @@ class Timers(Machine):
 
     def hold(self, index: Index, exempt: Container[TimerKey]) -> None:
         """Set the pending timers aside until `resume`, because they may have run in the cluster of their backup."""
-        timers, self._waiting = list(self._by_key.values()), _TimerQueue()
+        timers, self._waiting, self._failed = list(self._by_key.values()), _TimerQueue(), _TimerQueue()
         self._running = _TimerQueue(timer for timer in timers if timer.key in exempt)
         self._held = _TimerQueue(timer for timer in timers if timer.key not in exempt)
         self.since = index if timers else 0
@@ -212,7 +237,7 @@ class Timers(Machine):
 
     def in_order(self) -> Iterator[Timer]:
         """Iterate over all timers in order of due time."""
-        return self._merge(*self._running.lists, *self._held.lists, *self._waiting.lists)
+        return self._merge(*self._running.lists, *self._held.lists, *self._failed.lists, *self._waiting.lists)
 
     def running_in_order(self) -> Iterator[Timer]:
         """Iterate over the timers that are neither held nor waiting for space, in order of due time."""
@@ -236,7 +261,7 @@ class Timers(Machine):
         """The earliest running timer on the monotonic clock, which stands still while there is no leader."""
         return next(iter(self._running.lists[False]), None)
 
-    def change(self, change: TimerChange, index: Index) -> None:
+    def change(self, change: TimerChange, index: Index, *, ends_on_fault: bool = False) -> None:
         """Set or cancel a timer on behalf of a command in the entry at `index`. A new timer is never held."""
         if change.name in self._by_key:
             self._remove(change.name)
@@ -244,7 +269,9 @@ class Timers(Machine):
             self.since = self.since or index
             self._numbers = number = self._numbers + 1
             key = number if change.name is None else change.name
-            timer = Timer(change.due, number, key, change.call, change.trusts_clock, change.version)
+            timer = Timer(
+                change.due, number, key, change.call, change.trusts_clock, change.version, ends_on_fault
+            )
             self._by_key[key] = timer
             self._running.add(timer)
 
@@ -253,7 +280,8 @@ class Timers(Machine):
         self._running = _TimerQueue(timer for timer in self._running if owns_call(timer.call))
         self._held = _TimerQueue(timer for timer in self._held if owns_call(timer.call))
         self._waiting = _TimerQueue(timer for timer in self._waiting if owns_call(timer.call))
-        self._by_key = {timer.key: timer for timer in (*self._running, *self._held, *self._waiting)}
+        self._failed = _TimerQueue(timer for timer in self._failed if owns_call(timer.call))
+        self._by_key = {timer.key: timer for queue in self._queues.values() for timer in queue}
         if not self._by_key:
             self.since = self._numbers = 0
 
@@ -264,7 +292,7 @@ class Timers(Machine):
 
     def _remove(self, key: TimerKey) -> None:
         timer = self._by_key.pop(key)
-        for queue in self._held, self._waiting:
+        for queue in self._held, self._waiting, self._failed:
             if timer in queue:
                 queue.remove(timer)
                 break
@@ -273,26 +301,36 @@ class Timers(Machine):
         if not self._by_key:
             self.since = self._numbers = 0
 
+    @property
+    def _queues(self) -> dict[type[_Chunk], _TimerQueue]:
+        """The queues by the type of their chunks, in the order of a snapshot."""
+        return {
+            _Chunk: self._running,
+            _HeldChunk: self._held,
+            _WaitingChunk: self._waiting,
+            _FailedChunk: self._failed,
+        }
+
     def capture(self) -> object:
         """Return a view of all timers. Only references are copied, at about 20 ms per million timers."""
-        return self.since, self._numbers, list(self._running), list(self._held), list(self._waiting)
+        return self.since, self._numbers, [(chunk, list(queue)) for chunk, queue in self._queues.items()]
 
     def write(self, view: Any) -> Iterator[bytes]:
         """Serialize the captured timers in chunks of about 256 KiB. An empty table yields no chunk."""
-        since, numbers, running, held, waiting = view
-        for chunk_type, timers in ((_Chunk, running), (_HeldChunk, held), (_WaitingChunk, waiting)):
+        since, numbers, queues = view
+        for chunk_type, timers in queues:
             start = size = 0
             for end, timer in enumerate(timers, 1):
                 size += len(timer.call) + 64
                 if size >= _CHUNK_BYTES or end == len(timers):
-                    yield msgspec.msgpack.encode(chunk_type(since, numbers, timers[start:end]))
+                    yield msgspec.msgpack.encode(chunk_type(since, numbers, _as_stored(timers[start:end])))
                     start, size = end, 0
 
     def restore(self, chunks: Iterable[bytes], version: int) -> None:
         for chunk in map(_decode_chunk, chunks):
             self.since, self._numbers = chunk.since, chunk.numbers
             self._by_key.update((timer.key, timer) for timer in chunk.timers)
-            queue = {_Chunk: self._running, _HeldChunk: self._held, _WaitingChunk: self._waiting}[type(chunk)]
+            queue = self._queues[type(chunk)]
             for timer in chunk.timers:
                 queue.add(timer)
 
@@ -340,14 +378,24 @@ class _WaitingChunk(_Chunk, frozen=True, tag="waiting timers"):
     """Timers in a snapshot that wait for space. Only a state at `TIMERS_WAIT_FOR_SPACE` or above has any."""
 
 
-_decode_chunk = msgspec.msgpack.Decoder(_Chunk | _HeldChunk | _WaitingChunk).decode
+class _FailedChunk(_Chunk, frozen=True, tag="failed timers"):
+    """Timers in a snapshot that have failed. Only a state at `HOLDS_FAILED_TIMERS` or above has any."""
+
+
+_decode_chunk = msgspec.msgpack.Decoder(_Chunk | _HeldChunk | _WaitingChunk | _FailedChunk).decode
 _CHUNK_PREFIXES: Final = tuple(
-    b"\x94" + msgspec.msgpack.encode(tag) for tag in ("timers", "held timers", "waiting timers")
+    b"\x94" + msgspec.msgpack.encode(tag)
+    for tag in ("timers", "held timers", "waiting timers", "failed timers")
 )
 """The prefixes of timer chunks: an array of four that starts with the tag. A session's chunk starts with a number."""
 
 TICK: Final = Command(0, 0, 0, TIMERS, Timers.version, Timers.tick.call.encode())
 """The command that records in the log that time has passed."""
+
+
+def _as_stored(timers: Iterable[Timer]) -> list[Any]:
+    """Leave out each unset `ends_on_fault`, so that a table has the same bytes and digest as in earlier releases."""
+    return [timer if timer.ends_on_fault else msgspec.structs.astuple(timer)[:-1] for timer in timers]
 
 
 def is_chunk_of_timers(chunk: bytes) -> bool:

@@ -16,6 +16,7 @@ from raftlog.machine.builtin.timer_table import TICK, Timer, Timers, command_to_
 from raftlog.machine.calls import encode_call
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.state_machine import SESSIONS
+from raftlog.machine.typed_machine import method_name_in
 from raftlog.node.calls.proposals import ProposalQueue
 from raftlog.node.conditions import Condition, Notice, Problem
 from raftlog.node.state.replica_state import ReplicaState
@@ -66,6 +67,14 @@ class TimerSchedule:
                 Problem.TIMERS_HELD,
                 "the timers of the backup wait, since they may have run in the old cluster: list them with `raftlog "
                 "timers list`, and let them run with `raftlog timers resume`",
+            )
+        if (failed := self._applier.timers.first_failed) is not None:
+            yield Condition(
+                Problem.TIMERS_HELD,
+                f"timers from before the upgrade have failed, and are held: {self._applier.timers.failed_count:,}. "
+                f"The command {method_name_in(failed.call) or 'of the first'} may break a rule of the new "
+                "feature level, and the node's log has its error. Correct the class, deploy it, and run `raftlog "
+                "timers resume`",
             )
         # With a limit for tables, `TableSpace` reports the waiting timers.
         if (waiting := self._applier.timers.waiting_count) and not self._applier.gate.table_limit:

@@ -723,6 +723,9 @@ class CommandReports:
         fields: dict[str, object] = {"index": fault.index, "ordinal": fault.ordinal}
         if not fault.has_caller:
             fields |= {"kind": LogEvent.UNSEEN_FAULT}
+        if fault.is_timer_held:  # `TimerSchedule` reports the problem for as long as it lasts
+            self._on_event(f"{fault.timer} has failed, and is held: {description}", {**fields, **ERROR})
+            return
         if fault.timer:
             self.failed_timer = (
                 self._clock(),

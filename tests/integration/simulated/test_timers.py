@@ -8,11 +8,14 @@ import pytest
 
 from raftlog import Context, Kind, Machine, Table, command, encode_call
 from raftlog.core.ids import META_GROUP
+from raftlog.core.versions import HOLDS_FAILED_TIMERS, LEVEL
+from raftlog.machine.builtin.timer_table import Timers
+from raftlog.machine.state_machine import TIMERS
 from raftlog.node import table_space
 from raftlog.node.calls.scheduled_commands import MAX_TIMERS_PER_ENTRY
-from raftlog.node.conditions import Notice
+from raftlog.node.conditions import Notice, Problem
 from raftlog.node.snapshots.retention import Retention
-from tests.raftlog.machine.timer_machines import Alarms, Refused
+from tests.raftlog.machine.timer_machines import Alarms, Refused, Ticker
 from tests.support.cluster import (
     SimulatedCluster,
     call,
@@ -110,6 +113,33 @@ async def test_a_timer_that_fails_is_logged(world: SimulatedCluster) -> None:
     await wait_for_log_line(
         world, "the timer 'broken' has failed, and is not run again: Alarms.ring raised KeyError"
     )
+
+
+@cluster_test(machine=Ticker, level=HOLDS_FAILED_TIMERS - 1)
+async def test_a_timer_that_an_upgrade_breaks_is_held_until_it_is_resumed(world: SimulatedCluster) -> None:
+    def conditions():
+        return list(node_of(leader_of(world)).replica(META_GROUP).timer_schedule.conditions())
+
+    await call(world, encode_call(Ticker.tick))
+    world.level = LEVEL
+    await world.crash()
+    await world.start_again()
+    await wait_for_log_line(world, "the timer 'tick' has failed, and is held: Ticker.tick raised TypeError")
+    await wait_for_log_line(world, "needs a unit: write timedelta(microseconds=1000000)")
+    await world.crash()
+    await world.start_again()
+    await wait_for_leader(world)
+    await call(world, encode_call(Ticker.correct))
+    [condition] = conditions()
+    assert condition.name is Problem.TIMERS_HELD
+    assert re.search(
+        r"held: 1\. The command tick may break .* deploy it, and run `raftlog timers resume`",
+        condition.sentence,
+    )
+    ticks = machine_of(leader_of(world)).ticks
+    await submit(node_of(leader_of(world)), [sessionless(encode_call(Timers.resume), machine=TIMERS)]).wait()
+    await until(lambda: all(machine_of(host).ticks > ticks + 1 for host in world.hosts), 10)
+    assert not conditions()
 
 
 class Jobs(Machine):

@@ -66,3 +66,20 @@ class Shuffled(Alarms):
     def set_all(self, context: Context, names: list[str]) -> None:
         for name in set(names):
             context.call_after(timedelta(hours=1), Alarms.ring, name)
+
+
+class Ticker(Machine):
+    """Repeats a timer every second. From its third run on, the delay is in microseconds, as 0.6.0 allowed."""
+
+    ticks: int = 0
+    is_corrected: bool = False
+
+    @command
+    def tick(self, context: Context) -> None:
+        self.ticks += 1
+        delay = timedelta(seconds=1) if self.is_corrected or self.ticks < 3 else 1_000_000
+        context.call_after(delay, self.tick, name="tick")
+
+    @command
+    def correct(self) -> None:
+        self.is_corrected = True

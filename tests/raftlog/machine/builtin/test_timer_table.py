@@ -2,6 +2,7 @@
 
 from datetime import UTC, datetime, timedelta
 
+import msgspec
 import pytest
 
 from raftlog import (
@@ -18,7 +19,14 @@ from raftlog import (
 from raftlog.core.deployment import Deployment
 from raftlog.core.entry import Command, CommandId, EntryKind
 from raftlog.core.ids import EntryId
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC, KEEPS_DATES, LEVEL, TIMERS_WAIT_FOR_SPACE, Versions
+from raftlog.core.versions import (
+    COMMANDS_ARE_ATOMIC,
+    HOLDS_FAILED_TIMERS,
+    KEEPS_DATES,
+    LEVEL,
+    TIMERS_WAIT_FOR_SPACE,
+    Versions,
+)
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import FaultReport
 from raftlog.machine.applying.state_digests import state_digest
@@ -27,8 +35,8 @@ from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.builtin.timer_table import TICK, Timers, command_to_fire
 from raftlog.machine.state_machine import SESSIONS, TIMERS
 from raftlog.past.levels import RELEASE_0_2
-from tests.raftlog.machine.timer_machines import Alarms
-from tests.support.logs import Log, feed, open_session, sessionless
+from tests.raftlog.machine.timer_machines import Alarms, Ticker
+from tests.support.logs import Log, Replica, feed, open_session, sessionless
 
 SECOND = 1_000_000
 DAY = 86_400 * SECOND
@@ -325,3 +333,55 @@ def test_a_child_of_a_split_keeps_its_timers_held_also_in_a_snapshot() -> None:
     copy.restore(applier.timers.write(applier.timers.capture()), Timers.version)
     assert [(timer.name, timer.is_held) for timer in copy.pending()[1]] == [("old", True), ("new", False)]
     assert [timer.key for timer in copy.due_by(applier.log_time, 9)] == ["new"]
+
+
+@pytest.mark.parametrize("event", ["none", "snapshot", "split", "restore"])
+@pytest.mark.parametrize("old_runs", [0, 1, 4])
+def test_a_series_of_timers_from_a_lower_level_is_held_when_a_new_rule_fails_it(
+    old_runs: int, event: str
+) -> None:
+    replica = Replica(Ticker, level=HOLDS_FAILED_TIMERS - 1)
+    applier = replica.applier
+
+    def run(seconds: int) -> None:
+        for _ in range(seconds):
+            replica.pass_time(SECOND)
+            if event == "snapshot":
+                applier.restore(iter(list(applier.write(applier.capture()))))
+            elif event == "split":
+                applier.timers.keep(lambda body: True)
+
+    replica.call(Ticker.tick)
+    run(old_runs)
+    applier.apply(replica.log.rise())
+    run(5)
+    ticks = max(2, 1 + old_runs)
+    assert (replica.state.ticks, applier.timers.failed_count) == (ticks, 1)
+    assert [(timer.name, timer.is_held) for timer in applier.timers.pending()[1]] == [("tick", True)]
+    if event == "restore":
+        applier.timers.hold(applier.applied.index, ())
+    for is_corrected in (False, True):
+        if is_corrected:
+            replica.call(Ticker.correct)
+        applier.apply(replica.log.entry(sessionless(encode_call(Timers.resume), machine=TIMERS)))
+        run(3)
+        assert applier.timers.failed_count == (not is_corrected)
+    assert replica.state.ticks == ticks + 3
+
+
+@pytest.mark.parametrize("level", [HOLDS_FAILED_TIMERS - 1, HOLDS_FAILED_TIMERS])
+def test_a_timer_that_fails_under_its_own_rules_ends(level: int) -> None:
+    replica = Replica(Alarms, level=level)
+    replica.call(Alarms.set, "broken", SECOND)
+    replica.applier.restore(iter(list(replica.applier.write(replica.applier.capture()))))
+    replica.pass_time(SECOND)
+    assert not replica.applier.timers
+
+
+def test_a_timer_from_a_lower_level_is_stored_as_earlier_releases_store_it() -> None:
+    replica = Replica(Alarms, level=HOLDS_FAILED_TIMERS - 1)
+    replica.call(Alarms.set, "tea", SECOND)
+    timers = replica.applier.timers
+    [chunk] = timers.write(timers.capture())
+    [timer] = timers.in_order()
+    assert msgspec.msgpack.decode(chunk) == ["timers", 1, 1, [[timer.due, 1, "tea", timer.call, False, 1]]]
