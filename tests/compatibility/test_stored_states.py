@@ -1,4 +1,4 @@
-"""Snapshots and digests of the built-in tables at every feature level, which replicas of different releases compare.
+"""Snapshots and digests of the built-in tables at every released level, which replicas of different releases compare.
 
 Release 0.4.0 gives the same lines up to level 9. Never change a line of a released level. To print the lines of a new
 level, run `python -m tests.compatibility.test_stored_states`.
@@ -30,8 +30,10 @@ from raftlog.machine.dividing.children import Division
 from raftlog.machine.event import Position
 from raftlog.machine.seal import SealAction, SealChange
 from raftlog.machine.state_machine import GROUPS, MACHINE
-from raftlog.past.levels import RELEASE_0_2
+from raftlog.past.levels import RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6
 from tests.support.logs import Log, numbered, open_session, opening, sessionless
+
+LEVELS = (1, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, LEVEL)
 
 
 class Added(Event):
@@ -128,11 +130,11 @@ def lines_of(level: int) -> Iterator[str]:
                 )
 
 
-@pytest.mark.parametrize("level", range(1, LEVEL + 1))
+@pytest.mark.parametrize("level", LEVELS)
 def test_snapshots_and_digests_stay_as_recorded(level: int) -> None:
     recorded = Path(__file__).with_name("stored_states.txt").read_text().splitlines()
     assert list(lines_of(level)) == [line for line in recorded if line.startswith(f"{level} ")]
 
 
 if __name__ == "__main__":
-    sys.stdout.writelines(f"{line}\n" for level in range(1, LEVEL + 1) for line in lines_of(level))
+    sys.stdout.writelines(f"{line}\n" for level in LEVELS for line in lines_of(level))

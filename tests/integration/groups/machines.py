@@ -10,7 +10,6 @@ from raftlog import Context, Event, Machine, command, query
 from raftlog.core.ids import GroupId
 from raftlog.core.membership_change import AddLearner
 from raftlog.core.ready import Proposed
-from raftlog.core.versions import LEVEL
 from tests.support.cluster import Host, SimulatedCluster, as_member, client_of, leader_of, node_of
 from tests.support.polling import until
 
@@ -71,7 +70,7 @@ def leaders(world: SimulatedCluster) -> Counter[str]:
 async def add_machine(world: SimulatedCluster, name: str, machine: type[Machine]) -> GroupId:
     """Add a machine, and wait until it has a leader."""
     node = node_of(leader_of(world))
-    await until(lambda: node.status().membership.versions.level >= LEVEL)
+    await until(lambda: node.status().membership.versions.level >= world.level)
     await until(lambda: node.status().committed_membership_index == node.status().membership_index)
     group = await node.machines.add(name, f"{machine.__module__}:{machine.__name__}", machine)
     await until(lambda: leader_in(world, group) is not None)
