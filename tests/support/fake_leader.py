@@ -28,7 +28,7 @@ class FakeLeader:
         self.state = SimpleNamespace(
             node=1, term=2, membership=members, settings=Settings(), snapshot=NOTHING, disk=disk
         )
-        self.state.constraints = Constraints()
+        self.state.constraints, self.state.is_behind_gate = Constraints(), False
         self.state.memberships = [SimpleNamespace(index=0, membership=members)]
         self.voters = {*members.voters, *members.outgoing}
         self.silent = set(random.sample(range(2, 7), 2))

@@ -56,7 +56,8 @@ async def test_a_slow_watcher_skips_results_and_gets_the_last(world):
         await assert_quiet(watch, 0.1)
         for count in range(1, 20):
             await client.call(Stock.put, "tea", count)
-        assert await follow_until(watch, 19) == [1, 19]
+        held, last = await follow_until(watch, 19)  # the node may run the query after any of the writes
+        assert 0 < held < last
 
 
 @pytest.mark.medium

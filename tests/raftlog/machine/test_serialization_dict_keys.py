@@ -60,8 +60,8 @@ def seat_ann(level: int, *seats: int) -> tuple[Applier, list[Result]]:
     ]
 
 
-def test_dicts_with_numbers_as_keys_are_sorted_by_number_at_level_2() -> None:
-    applier, answers = seat_ann(2, 300, 7, -5, 7)
+def test_dicts_with_numbers_as_keys_are_sorted_by_number_at_level_3() -> None:
+    applier, answers = seat_ann(3, 300, 7, -5, 7)
     assert list(decode_result(Row.sit, answers[2]).items()) == [(-5, "ann"), (7, "ann"), (300, "ann")]
     with pytest.raises(Taken) as taken:
         decode_result(Row.sit, answers[3])

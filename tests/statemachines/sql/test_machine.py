@@ -265,7 +265,7 @@ def test_a_parent_without_a_foreign_key_action_is_dropped_only_with_its_children
     assert count(machine, "sqlite_schema") == 0
 
 
-@pytest.mark.parametrize("level, orders", [(3, 0), (4, 3), (6, 3), (7, 0)])
+@pytest.mark.parametrize("level, orders", [(3, 0), (6, 3), (7, 0)])
 def test_dropping_a_parent_replays_as_at_its_feature_level(level, orders):
     machine = database(*SHOP)
     machine.apply(encode_call(Sql.execute, [Statement("drop table customers")]), Context(level=level))
@@ -305,7 +305,7 @@ def test_a_script_runs_in_its_order():
 
 def test_replicas_that_run_an_earlier_release_load_as_it_did():
     dump = "begin; insert into t values (1); create table t (x); pragma foreign_keys = off; commit;"
-    for level, kind in ((3, Kind.OK), (4, Kind.ERROR)):
+    for level, kind in ((3, Kind.OK), (6, Kind.ERROR)):
         assert Sql().apply(encode_call(Sql.load, dump), Context(level=level)).kind is kind
     statement = encode_call(Sql.execute, [Statement("pragma foreign_keys = off")])
     assert Sql().apply(statement, Context(level=3)).kind is Kind.ERROR

@@ -271,7 +271,7 @@ PLANS: Final[dict[type, CopyPlan]] = {
         CopyPlan(
             Progress,
             "next_index heard_at match_index mode probing loading offered offered_round impaired full unfit acked_round"
-            " promised_at moved_at inflight_bytes versions origin serving",
+            " promised_at moved_at inflight_bytes versions origin serving level holds_gate",
             applied=_STATELESS,  # only shown to people
             digest=_STATELESS,
             inflight=_DEQUE,

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from raftlog import CallUnknown, Level
-from raftlog.extend import AnswerLater, LeaderView, QueryCaller
+from raftlog.extend import LeaderView, QueryCaller
 from raftlog.machine.result import Refusal
 from statemachines.sql import Sql, dbapi, machine
 from tests.statemachines.sql.in_process_client import LocalClient, connect
@@ -51,17 +51,15 @@ def test_a_statement_that_arrives_twice_runs_once() -> None:
     assert rows(client) == [(2,)]
 
 
-def test_a_transaction_that_cannot_reach_the_leader_keeps_the_lock_of_its_follower() -> None:
+def test_a_transaction_that_cannot_reach_the_leader_stops_asking_for_it() -> None:
     client, view = LocalClient(), LeaderView()
     view.seconds_since_failover = lambda: None
     client.machine.attach_leader_view(view)
     holder = with_table(client)
     holder.execute("update t set n = 1")
-    with pytest.raises(AnswerLater):
-        connect(client).execute("update t set n = 2")
     queries = client.queries
     holder.execute("update t set n = 3")
-    assert client.queries == queries + 1, "a request that insists on the leader releases the follower's lock"
+    assert client.queries == queries + 1
 
 
 def test_a_node_does_not_continue_from_a_result_that_the_client_never_received() -> None:
