@@ -29,7 +29,7 @@ class Old(Machine):
 
 METHODS = """
 from raftlog import *
-from tests.raftlog.machine.test_protocols import Plain, Present
+from tests.raftlog.machine.protocol_machines import Plain, Present
 
 class Old(Present):
     def _use_folder(self, folder):

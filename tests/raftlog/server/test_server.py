@@ -193,6 +193,7 @@ async def test_an_impairment_names_another_address(tmp_path: Path) -> None:
     with socket.socket() as held:  # so that the next free port is another one
         held.bind(("127.0.0.1", int(address.split(":")[1])))
         async with Server(options(tmp_path)) as server:
+            await until(lambda: not server.node.replica(0).state.level_gate.is_closed)
             (impairment,) = server.status().impairments
     assert f"at {address}, and it advertises {server.advertised}" in impairment
 

@@ -47,15 +47,17 @@ def test_log_time_slows_down_until_the_clock_catches_up() -> None:
 
 def test_locks_expire_after_a_leader_with_a_fast_clock() -> None:
     cluster = ScriptedCluster(membership(["voters=n1..n3"]))
-    cluster.servers[N1].wall_ahead = YEAR
+    set_clocks(cluster, YEAR, YEAR, YEAR)  # a single fast clock would be outvoted
     cluster.tick(N1)
     cluster.campaign(N1)
     cluster.stabilize()
+    set_clocks(cluster, YEAR, 0, 0)
     with cluster.input(N1) as core:
         core.transfer(N2, cluster.now)
     cluster.stabilize()
     begun = cluster.core(N2).role.log_time
     assert begun is not None, "n2 does not lead"
+    assert begun > WALL + YEAR // 2
     cluster.wait(60 * SECOND)
     ended = cluster.core(N2).role.log_time
     assert ended is not None

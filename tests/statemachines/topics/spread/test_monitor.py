@@ -5,6 +5,7 @@ import json
 from contextlib import AsyncExitStack
 
 import aiohttp
+import msgspec
 import pytest
 
 from raftlog import Client
@@ -15,6 +16,7 @@ from raftlog.admin.record_groups import known_record_groups, record_group_warnin
 from raftlog.client.cluster_file import reserve_ports
 from raftlog.machine.naming import spec_of_class
 from raftlog.server import Address, Server
+from raftlog.server.console.page import Given
 from raftlog.transport.tls import TlsFiles
 from statemachines.counter import Counter
 from statemachines.topics import Topics
@@ -169,6 +171,7 @@ async def test_the_roles_of_the_home_apply_in_the_console(tmp_path):
         assert (await post(guest, "view", parameters=search))[0] == 403
         [topic] = await client.call(Topics.topics)
         for group, status in ("own", 200), ("other", 403):
-            given = json.dumps({"group": group, "topic": "orders", "born": topic.born, "offsets": {0: 1}})
+            arguments = {"group": group, "topic": "orders", "born": topic.born, "offsets": {0: 1}}
+            given = msgspec.json.encode(Given.of(Topics.reset_offsets, arguments)).decode()
             assert (await post(ada, "call", method="reset_offsets", given=given))[0] == status
         assert [group.name for group in await client.call(Topics.groups)] == ["own"]
