@@ -583,6 +583,7 @@ class StateMachine(ABC):
     _state: ClassVar[ClassState | None] = None
     """The serializer of the annotated attributes; None if the class serializes its state itself."""
     _predecessor: ClassVar[type[StateMachine] | None] = None
+    _raftlog_drops: ClassVar[tuple[str, ...]] = ()
     """The previous version of the class, which runs until the cluster reaches this class's version."""
 
     def __init_subclass__(
@@ -590,6 +591,7 @@ class StateMachine(ABC):
         *,
         emits: Sequence[type[AnyEvent]] | None = None,
         predecessor: type[StateMachine] | None = None,
+        drops: Sequence[str] = (),
     ) -> None:
         """Validate a subclass, and record its class keywords.
 
@@ -598,7 +600,8 @@ class StateMachine(ABC):
 
         `class Shop(Machine, predecessor=OldShop)` makes every node and every replay run `OldShop` until the entry
         from which all members have the new class. At that entry, `migrate(self, old: OldShop)` builds the new state
-        from the old.
+        from the old. The migration fails if the class lacks an attribute of `OldShop` that holds data, unless `migrate`
+        reads that attribute, or `drops=["name"]` approves the loss.
         """
         super().__init_subclass__()
         cls._raftlog_body = tuple(vars(cls))
@@ -614,6 +617,10 @@ class StateMachine(ABC):
                 f"{predecessor.__name__}: write `version = {predecessor.version + 1}` into its body"
             )
         cls._predecessor = predecessor
+        if predecessor is not None:
+            cls._raftlog_drops = (drops,) if isinstance(drops, str) else tuple(drops)
+        elif drops:
+            raise MachineRefused(f"{cls.__name__} has `drops`, which only a migration uses: name its `predecessor`")
         if "emits" not in vars(cls):
             inherited = (kind for base in cls.__bases__ for kind in getattr(base, "emits", ()))
             cls.emits = tuple(dict.fromkeys(inherited))

@@ -230,9 +230,10 @@ class Machine(StateMachine):
         *,
         emits: Sequence[type[AnyEvent]] | None = None,
         predecessor: type[StateMachine] | None = None,
+        drops: Sequence[str] = (),
         atomic: bool | None = None,
     ) -> None:
-        super().__init_subclass__(emits=emits, predecessor=predecessor)
+        super().__init_subclass__(emits=emits, predecessor=predecessor, drops=drops)
         cls.name = cls.__dict__.get("name", cls.__name__)
         cls._raftlog_contested = resolve_contested_names(cls)
         methods = machine_methods(cls)

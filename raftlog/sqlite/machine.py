@@ -152,6 +152,7 @@ class SqlMachine(Machine):
         *,
         emits: Sequence[type[Event]] | None = None,
         predecessor: type[StateMachine] | None = None,
+        drops: Sequence[str] = (),
     ) -> None:
         _check_functions(cls)
         version = len(cls.migrations) or max((entry.since for entry in cls.sql_functions), default=1)
@@ -161,7 +162,7 @@ class SqlMachine(Machine):
                 "may be empty"
             )
         cls.version = version
-        super().__init_subclass__(emits=emits, predecessor=predecessor)
+        super().__init_subclass__(emits=emits, predecessor=predecessor, drops=drops)
         if outside := set(_state_hints(cls)) - _OWN_ATTRIBUTES:
             raise MachineRefused(
                 f"{cls.__name__} has the attribute '{min(outside)}' beside its database, which no snapshot would "

@@ -126,7 +126,7 @@ class ClassVersions:
                 _reach_feature_level(migrated, level)
                 try:
                     if level >= RELEASE_0_6:
-                        migrate_checked(migrated, old, make)
+                        migrate_checked(migrated, old, make, level)
                     else:
                         migrated._succeed(old)
                     if level >= COMMANDS_ARE_ATOMIC:

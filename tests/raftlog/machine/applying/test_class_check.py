@@ -11,7 +11,7 @@ from typing import ClassVar
 
 import pytest
 
-from raftlog import Machine, MachineRefused, check_machine, check_upgrade, command
+from raftlog import CheckFailed, Machine, MachineRefused, check_machine, check_upgrade, command
 from raftlog.checks.upgrade import UpgradeWarning
 from raftlog.machine.applying.class_check import check_class
 from raftlog.server import load_machine
@@ -129,24 +129,26 @@ class Copying(Forgetful, predecessor=Shop):
         self.total += old.sold
 
 
-class Dropping(Forgetful, predecessor=Shop):
+class Dropping(Forgetful, predecessor=Shop, drops=["sold"]):
     def migrate(self, old: Shop) -> None:
         self.total = 0.0
 
 
 def test_a_migration_that_may_forget_an_attribute_is_reported():
-    text = "Shop.migrate mentions neither sold, whose values would be lost, nor the new total"
+    text = "Shop.sold would be lost: read `old.sold`"
     with pytest.warns(RuntimeWarning, match=text) as caught:
         load_machine(f"{__name__}:Forgetful")
     assert [linecache.getline(each.filename, each.lineno).split()[:2] for each in caught] == [
         ["def", "migrate(self,"]
     ]
-    with pytest.warns(UpgradeWarning, match=text):
+    with pytest.raises(CheckFailed, match=text):
         check_upgrade(Shop, Forgetful)
+    with pytest.warns(UpgradeWarning, match=text):
+        check_upgrade(Shop, Forgetful, [])
 
 
 @pytest.mark.parametrize("name", ["Copying", "Dropping"])
-def test_a_migration_that_mentions_either_attribute_gets_no_warning(name, recwarn):
+def test_a_migration_that_reads_or_drops_the_attribute_gets_no_warning(name, recwarn):
     check_upgrade(Shop, load_machine(f"{__name__}:{name}"))
     assert not recwarn
 

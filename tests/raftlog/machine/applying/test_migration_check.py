@@ -1,6 +1,7 @@
 """A migration must not forget a value."""
 
 from dataclasses import make_dataclass
+from functools import partial
 from uuid import UUID, uuid4
 
 import pytest
@@ -15,7 +16,7 @@ FORMS = pytest.mark.parametrize("form", ["plain", "atomic", "table"])
 
 
 def migrated(
-    form: str, migrate=None, *, level: int = LEVEL, is_filled: bool = True, **changes: tuple
+    form: str, migrate=None, *, level: int = LEVEL, is_filled: bool = True, drops=(), **changes: tuple
 ) -> Machine:
     """Migrate to a class whose attributes, each an annotation and a factory, have these changes."""
     mapping = Table if form == "table" else dict
@@ -32,7 +33,7 @@ def migrated(
     before = {"orders": (mapping[int, OldOrder], dict), "sold": (int, int)}
     after = {name: each for name, each in (before | changes).items() if each}
     body = {"version": 2} | ({"migrate": migrate} if migrate else {})
-    versions = ClassVersions(define(after, body, predecessor=define(before, {})))
+    versions = ClassVersions(define(after, body, predecessor=define(before, {}), drops=drops))
     old = versions.new_machine(1)
     if is_filled:
         old.orders[1], old.sold = OldOrder("ann"), 5
@@ -82,28 +83,61 @@ def test_a_forgotten_number_fails_unless_the_state_machine_itself_is_assigned(fo
     assert migrated(form, reset, sold=(float, float)).sold == 0
 
 
-@FORMS
-def test_a_new_name_needs_a_method_if_a_value_is_dropped(form):
-    with pytest.raises(MachineRefused, match=r"Shop\.sold would be lost, and the class has total instead"):
-        migrated(form, sold=(), total=(int, int))
-    assert migrated(form, forget, sold=(), total=(str, str)).total == ""
-    assert dict(migrated(form, sold=()).orders) == {1: OldOrder("ann")}
+def nothing(self, old) -> None:
+    pass
+
+
+def assign_total(self, old) -> None:
+    self.total = 0
+
+
+def read_elsewhere(self, old) -> None:
+    self.total = len([order.sold for order in ()]) + len("sold")
 
 
 @FORMS
-def test_a_method_must_not_forget_a_renamed_attribute(form):
-    def nothing(self, old) -> None:
-        pass
+@pytest.mark.parametrize("migrate", [None, nothing, assign_total, read_elsewhere])
+@pytest.mark.parametrize("total", [(int, int), (int | None, int)])
+def test_a_removed_attribute_needs_approval_unless_it_is_empty(form, migrate, total):
+    with pytest.raises(MachineRefused, match=r"Shop\.sold would be lost: .*drops=\['sold'\]"):
+        migrated(form, migrate, sold=(), total=total)
+    assert migrated(form, migrate, sold=(), total=total, drops=["sold"]).orders
+    assert migrated(form, migrate, sold=(), total=total, is_filled=False).version == 2
 
-    def drop(self, old) -> None:
-        self.total = 0
 
-    with pytest.raises(MachineRefused, match=r"Shop\.sold would be lost, and the class has total instead"):
-        migrated(form, forget, sold=(), total=(int, int))
+@FORMS
+def test_an_approval_covers_only_the_attributes_that_it_names(form):
+    with pytest.raises(MachineRefused, match=r"^Shop\.orders would be lost"):
+        migrated(form, sold=(), orders=(), total=(int, int), drops=["sold"])
+    with pytest.raises(MachineRefused, match=r"^Shop\.sold would be lost"):
+        migrated(form, sold=())
+
+
+@FORMS
+def test_an_attribute_that_is_read_needs_no_approval(form):
+    def convert(self, before) -> None:
+        self.total = str(sum(before.sold for _ in range(2)))
+
+    assert migrated(form, convert, sold=(), total=(str, str)).total == "10"
+
+
+def test_drops_needs_a_predecessor():
+    with pytest.raises(MachineRefused, match="name its `predecessor`"):
+        type("Shop", (Machine,), {}, drops=["sold"])
+
+
+@FORMS
+def test_level_11_fails_only_for_a_likely_rename(form):
+    replayed = partial(migrated, form, level=RELEASE_0_6)
+    for migrate in (None, forget):
+        with pytest.raises(MachineRefused, match=r"Shop\.sold would be lost, and the class has total instead"):
+            replayed(migrate, sold=(), total=(int, int))
     with pytest.raises(MachineRefused, match=r"Shop\.orders would be lost, and the class has sales instead"):
-        migrated(form, nothing, orders=(), sales=orders(form))
-    assert migrated(form, drop, sold=(), total=(int, int)).total == 0
-    assert not migrated(form, forget, orders=(), sales=orders(form)).sales
+        replayed(nothing, orders=(), sales=orders(form))
+    assert replayed(forget, sold=(), total=(str, str)).total == ""
+    assert dict(replayed(sold=()).orders) == {1: OldOrder("ann")}
+    assert replayed(assign_total, sold=(), total=(int, int)).total == 0
+    assert not replayed(forget, orders=(), sales=orders(form)).sales
 
 
 @FORMS
