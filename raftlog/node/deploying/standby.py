@@ -52,6 +52,11 @@ _MAX_CATCH_UP_ROUNDS: Final = 10
 """The batches after which a helper that cannot keep up with the load counts as caught up. A crossing waits for it."""
 _STALL_TIME: Final[Micros] = 300_000_000
 """How long a rehearsal may spend on one piece before the log is compacted in spite of it."""
+_MIN_RECHECK_PAUSE: Final[Micros] = 2_000_000
+_MAX_RECHECK_PAUSE: Final[Micros] = 16_000_000
+"""The pause before a rejected class tries a later state doubles between these bounds."""
+_RECHECK_FACTOR: Final = 10
+"""That pause also lasts this many times as long as the failed attempt, which may have read a large state."""
 _UNPROVED: Final = "it runs in another environment here, and no digest of the state confirms its replay"
 _SEARCH_BYTES: Final = 1 << 20
 _STORAGE_ERRORS: Final = DiskError, LogDamaged, CompactedLog, LocalFailure, OSError
@@ -73,6 +78,14 @@ class _Round(NamedTuple):
     ended_at: Micros
     committed: Index
     """The commit index when the rehearsal ended."""
+
+
+class _Rejection(NamedTuple):
+    """The node's class has failed to take over the state at an index. Commands and timers may remove the cause."""
+
+    at: Index
+    pause: Micros
+    recheck_at: Micros
 
 
 class _Replay:
@@ -180,6 +193,7 @@ class Standby:
         self._converted: tuple[str, float] | None = None
         self._traits = traits_of(replica.applier.class_versions.newest)
         self._last_round: _Round | None = None
+        self._rejection: _Rejection | None = None
         self._crossed_state: RestoredState | None = None
         self._looked_at: EntryId | None = None
         """The entry after the base, once it is known not to be a switch to the node's own code."""
@@ -317,6 +331,7 @@ class Standby:
         self.crossing, self._unusable = earlier.crossing, earlier._unusable
         self.has_differed, self.has_unproved_replay = earlier.has_differed, earlier.has_unproved_replay
         self._witness, self._last_round = earlier._witness, earlier._last_round
+        self._rejection = earlier._rejection
         self._failure = earlier._failure if earlier.stage is Stage.FAILED else ""
 
     async def run(self, base: Manifest | None, code: Code | None, own_turn_after: Index) -> None:
@@ -416,7 +431,7 @@ class Standby:
                 self._doubt_once(replay)
                 await self._cross(self.crossing, replay)
             elif (rounds >= _MAX_CATCH_UP_ROUNDS or not has_entries) and self._is_round_due(replay):
-                await self._rehearse(replay.helper.write(), replay.index)
+                await self._rehearse(replay.helper.write(), replay.index, has_helper=True)
                 rounds = 0
             elif not has_entries:
                 await self._wait()
@@ -580,7 +595,7 @@ class Standby:
         while not await self._take_own_turn():
             crossing, base = self.crossing, self._base
             # An earlier code's state may have values that the code in force has dropped, which are no loss now.
-            has_current_base = self.has_heard_leader and self._base_index >= self._since
+            has_current_base = self.has_heard_leader and self._base_index >= self._rehearses_from
             if self._is_asked_to_cross and crossing is not None and crossing.at.index == self._base_index:
                 await self._cross(crossing, None)
             elif self._is_asked_to_cross and crossing is not None and crossing.is_orphaned:
@@ -588,7 +603,7 @@ class Standby:
             elif self._replica.raft.leads and self._searched_to < self._searchable:
                 await self._search_for_switches()
             elif self._should_rehearse and base is not None and has_current_base:
-                await self._rehearse(self._context.wal.snapshots.stream(base))
+                await self._rehearse(self._context.wal.snapshots.stream(base), base.meta.last.index)
             else:
                 await self._wait()
 
@@ -633,7 +648,7 @@ class Standby:
         elif self._applier.gate.may_run(self.deployment.code):
             wanted = max(self._since - 1, 1)
         elif self._should_rehearse:
-            wanted = self._since
+            wanted = self._rehearses_from
         else:
             wanted = 0
         if self._should_compact:
@@ -679,7 +694,7 @@ class Standby:
                 what = "results" if replay.results_to < needed else "state"
                 raise _Unproved(f"no digest of the final {what} is recorded to compare with")
             if self._base is not None and not await self._rehearse(
-                self._context.wal.snapshots.stream(self._base)
+                self._context.wal.snapshots.stream(self._base), self._base_index
             ):
                 self.cannot_cross = crossing.at
                 return
@@ -700,13 +715,33 @@ class Standby:
 
     @property
     def _should_rehearse(self) -> bool:
-        return self.may_prepare and self.stage is Stage.PREPARING
+        return self.may_prepare and (self.stage is Stage.PREPARING or self._is_recheck_due)
+
+    @property
+    def _standing_rejection(self) -> _Rejection | None:
+        """The rejection that is the cause of the stage `FAILED`."""
+        return self._rejection if self.stage is Stage.FAILED and not self.has_unproved_replay else None
+
+    @property
+    def _is_recheck_due(self) -> bool:
+        """Whether a rejected class should try a later state. It stays rejected until that succeeds."""
+        if (rejection := self._standing_rejection) is None or self.crossing is not None:
+            return False
+        return self._now >= rejection.recheck_at and self._state.committed > rejection.at
+
+    @property
+    def _rehearses_from(self) -> Index:
+        """The min index of a state that is worth a rehearsal."""
+        rejection = self._standing_rejection
+        return self._since if rejection is None else max(self._since, rejection.at + 1)
 
     def _is_round_due(self, replay: _Replay) -> bool:
         """Return whether to rehearse with the helper's state, so that a crossing finds few rows changed."""
         last = self._last_round
         if last is not None and replay.index < last.committed:
             return False  # the round would be short only because it misses what was written during the last
+        if (rejection := self._standing_rejection) is not None and replay.index <= rejection.at:
+            return False
         if self._should_rehearse:
             return self._state.log.term_at(replay.index) == self._state.term  # no later switch is committed
         if last is None or self.crossing is not None or replay.next_code is not None:
@@ -725,9 +760,9 @@ class Standby:
         return takes_part and self._applier.gate.may_run(crossing.code)
 
     async def _rehearse(
-        self, pieces: AsyncIterator[bytes | SharedFile], helper_at: Index | None = None
+        self, pieces: AsyncIterator[bytes | SharedFile], at: Index, *, has_helper: bool = False
     ) -> bool:
-        """Return whether the own class can take over a state. That of a helper at an index may need further rounds."""
+        """Return whether the own class can take over the state at an index. A helper's may need further rounds."""
 
         async def watched() -> AsyncIterator[bytes | SharedFile]:
             async for piece in pieces:
@@ -736,18 +771,20 @@ class Standby:
 
         began = self._now
         try:
-            if await self._take_over(watched(), is_rehearsal=True) is None:
+            if await self._take_over(watched(), at, is_rehearsal=True) is None:
                 return False
         finally:
             self._rehearsed_at = None
+        if self._standing_rejection is not None:
+            self.stage, self._failure, self._last_round = Stage.PREPARING, "", None
         earlier, self.crossing_time = self._last_round, self._now - began
         is_long = needs_another_round(self.crossing_time, earlier and earlier.duration)
         if (
-            helper_at is not None
+            has_helper
             and self._traits.takes_over_changes
             and (self._traits.shares_rows or earlier or is_long)
         ):
-            self._last_round = _Round(helper_at, self.crossing_time, self._now, self._queue.target_index)
+            self._last_round = _Round(at, self.crossing_time, self._now, self._queue.target_index)
             if self.stage is Stage.READY or is_long:
                 return True
         self.stage = Stage.READY
@@ -756,17 +793,23 @@ class Standby:
         return True
 
     async def _take_over(
-        self, pieces: AsyncIterator[bytes | SharedFile], *, is_rehearsal: bool = False
+        self, pieces: AsyncIterator[bytes | SharedFile], at: Index, *, is_rehearsal: bool = False
     ) -> TakenOver | None:
-        """Restore a stream with the node's own class. If that fails, say why, and return None."""
+        """Restore the state at an index with the node's own class. If that fails, say why, and return None."""
+        began, takeover = self._now, self._takeover
         try:
-            return await self._takeover.restore(pieces, is_rehearsal=is_rehearsal)
+            return await takeover.restore(pieces, is_rehearsal=is_rehearsal)
         except Rejected as reason:
-            self.stage = Stage.FAILED
+            if takeover is not self._takeover:  # an operator has approved the loss meanwhile
+                return None
+            earlier = self._rejection
+            pause = _MIN_RECHECK_PAUSE if earlier is None else min(2 * earlier.pause, _MAX_RECHECK_PAUSE)
+            recheck_at = self._now + max(pause, _RECHECK_FACTOR * (self._now - began))
+            self.stage, self._rejection = Stage.FAILED, _Rejection(at, pause, recheck_at)
             code = self._applier.gate.code
-            self._fail(
-                f"its code {code} cannot take over the state, so the old code stays in force: {reason}"
-            )
+            problem = f"its code {code} cannot take over the state, so the old code stays in force: {reason}"
+            if problem != self._failure:
+                self._fail(problem)
             return None
 
     def _fail(self, problem: str) -> None:
@@ -785,7 +828,7 @@ class Standby:
 
         async def restore(pieces: AsyncIterator[bytes | SharedFile]) -> bool:
             nonlocal taken
-            taken = await self._take_over(pieces)
+            taken = await self._take_over(pieces, crossing.at.index)
             if taken is None or not await self._agrees_with_leader(crossing, replay):
                 return False
             if doubt:  # once the state is stored, it counts as verified, even if no switch follows

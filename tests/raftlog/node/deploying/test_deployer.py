@@ -241,6 +241,32 @@ def test_a_class_that_cannot_take_over_leaves_the_old_code_serving(machine, reas
     scenario()
 
 
+@pytest.mark.parametrize("has_helper", [True, False])
+def test_a_rejection_ends_with_its_cause_and_not_before(has_helper):
+    @till_test()
+    async def scenario(world):
+        async with client_of(world, "user") as client:
+            await client.call(Till.pay_later, 120_000_000)
+        world.machine, host = WithoutPay, world.hosts[0]
+        await host.stop()
+        if not has_helper:
+            host.codes.stored.clear()
+        await host.start()
+        await until(lambda: deployer_of(host).stage is Stage.FAILED, 30)
+        assert deployer_of(host).lacks_helper is not has_helper
+        for _ in range(20):
+            await pay(world)
+            await asyncio.sleep(2)
+            assert deployer_of(host).stage is Stage.FAILED
+        await until(lambda: not node_of(host).why_not_ready(), 120)
+        assert (deployer_of(host).stage, deployer_of(host).problem) == (Stage.READY, "")
+        await restart(world, WithoutPay, *world.hosts[1:])
+        await wait_until_in_force(*world.hosts)
+        assert own_fees(host) == [1] * 21
+
+    scenario()
+
+
 class BadlyMigrated(Till, predecessor=Till):
     name = "Till"
     version = 2

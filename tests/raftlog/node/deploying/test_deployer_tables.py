@@ -115,8 +115,8 @@ def test_a_table_is_migrated_and_later_dropped_in_rolling_restarts(tmp_path):
 def test_a_slow_rehearsal_under_load_and_a_far_slower_crossing_both_end(monkeypatch):
     take_over, crossings = Standby._take_over, []
 
-    async def slowly(self, pieces, *, is_rehearsal=False):
-        taken = await take_over(self, pieces, is_rehearsal=is_rehearsal)
+    async def slowly(self, pieces, at, *, is_rehearsal=False):
+        taken = await take_over(self, pieces, at, is_rehearsal=is_rehearsal)
         crossings.extend([] if is_rehearsal else [self.crossing.at])
         await asyncio.sleep(4 if is_rehearsal else 13)
         return taken

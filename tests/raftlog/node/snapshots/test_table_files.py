@@ -195,7 +195,8 @@ async def test_a_crossing_converts_only_the_rows_that_have_changed_since_the_las
     await call(world, Notes.edit, 0, 100, 2)
     await asyncio.sleep(3)
     with patch("raftlog.machine.taking_over.table_takeover.convert_row", side_effect=AssertionError):
-        await deployer_of(canary).standby._rehearse(deployer_of(canary).standby._replay.helper.write())
+        standby = deployer_of(canary).standby
+        await standby._rehearse(standby._replay.helper.write(), standby._replay.index)
     await restart(world, Wider, *(host for host in world.hosts if host is not canary))
     await wait_until_in_force(*world.hosts)
     assert [await call(world, Notes.read, id) for id in (99, 100)] == [text(99, 2), text(100, 1)]
