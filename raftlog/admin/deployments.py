@@ -10,6 +10,7 @@ import msgspec
 from raftlog.admin import GroupStatus, StatusReply
 from raftlog.admin.group_view import GroupView, group_views, machines_suffix, merge_messages
 from raftlog.core.ids import META_GROUP, Index, Micros
+from raftlog.machine.applying.faults import MIGRATION_MANUAL
 from raftlog.util.text import natural_key
 from raftlog.util.timestamps import time_text
 
@@ -37,12 +38,12 @@ class Standby(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return f"{self.node} {_STAGES.get(self.stage, 'stands by with')} {self.code}{converted}"
 
 
-class GroupCode(msgspec.Struct, frozen=True, kw_only=True):
+class GroupCode(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The code that runs the commands of one state machine or shard."""
 
     machine: str
     in_force: str
-    """The class and its fingerprint."""
+    """The class, its fingerprint, and the name of its release if it has one."""
     since_index: Index
     since_time: Micros
     per_host: tuple[str, ...]
@@ -50,6 +51,8 @@ class GroupCode(msgspec.Struct, frozen=True, kw_only=True):
     standbys: tuple[Standby, ...]
     waits_for: str
     """What keeps a deployment from finishing, according to the leader."""
+    migrated_to: int = 0
+    """The version of the class, if that is above 1, and no migration is pending or has failed; else 0."""
 
     def as_json(self) -> dict[str, object]:
         since = time_text(self.since_time)
@@ -109,7 +112,9 @@ def describe_codes(codes: Iterable[GroupCode], total: int) -> Iterator[str]:
         modules = ", ".join(sorted({module for group in groups for module in group.per_host}))
         per_host = f", with each host's own {modules}" if modules else ""
         suffix = machines_suffix([group.machine for group in groups], total)
-        yield f"code in force: {in_force} since {since}{per_host}{suffix}"
+        version = min(group.migrated_to for group in groups)
+        migrated = f"; the state has version {version}, and every migration has succeeded" if version else ""
+        yield f"code in force: {in_force} since {since}{per_host}{suffix}{migrated}"
 
 
 def deployment_warnings(codes: Sequence[GroupCode], total: int) -> list[str]:
@@ -122,7 +127,8 @@ def deployment_warnings(codes: Sequence[GroupCode], total: int) -> list[str]:
 def _code_of(view: GroupView) -> GroupCode | None:
     # A replica that replays its log reports earlier switches.
     reports = [status.deployment for _, status in view.replicas if status.deployment.in_force]
-    if (newest := max(reports, key=lambda report: report.since, default=None)) is None:
+    # Only a node that runs the code knows the name of its package.
+    if (newest := max(reports, key=lambda each: (each.since, each.stage == "runs"), default=None)) is None:
         return None
     standbys = [
         Standby(
@@ -145,4 +151,18 @@ def _code_of(view: GroupView) -> GroupCode | None:
         per_host=tuple(newest.per_host),
         standbys=tuple(sorted(standbys, key=lambda standby: natural_key(standby.node))),
         waits_for="" if view.leader is None else view.leader.status.deployment.waits_for,
+        migrated_to=_migrated_to(view),
     )
+
+
+def _migrated_to(view: GroupView) -> int:
+    """Return the version above 1 that the class and the state have on all responding replicas, or else 0."""
+    versions = set[int]()
+    for node, status in view.replicas:
+        # A version is in force once its entry is appended, but migrates only when that entry is applied.
+        if is_standby(status) or status.applied < status.membership_index:
+            return 0
+        if any(MIGRATION_MANUAL in text for text in node.impairments):
+            return 0
+        versions |= {status.does.vocabulary, (node.can if view.group == META_GROUP else status.can).vocabulary}
+    return min(versions) if len(versions) == 1 and min(versions) > 1 else 0

@@ -58,8 +58,13 @@ class Code(msgspec.Struct, frozen=True, array_like=True):
     """The identity that release 0.5.0 gives the same sources, if that is another. No log holds this field."""
 
     def __str__(self) -> str:
+        return self.describe()
+
+    def describe(self, package: str = "") -> str:
+        """Name the class and its release: by the value of `--release`, or else by the `package` of the class."""
         text = f"{self.spec} ({self.id})" if self.id else self.spec
-        return f"{text} of release {name}" if (name := dict(self.environment or ()).get(RELEASE)) else text
+        name = dict(self.environment or ()).get(RELEASE) or package
+        return f"{text} of release {name}" if name else text
 
     @property
     def id_of_all_hosts(self) -> str:

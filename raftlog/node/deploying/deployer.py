@@ -27,6 +27,7 @@ from raftlog.core.persistent_state import Recovered
 from raftlog.machine.applying.faults import OtherCode
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.call_history import call_history
+from raftlog.machine.code.release_name import release_name
 from raftlog.machine.code.stored_names import stored_names
 from raftlog.node.conditions import Condition, Notice, Problem
 from raftlog.node.deploying.restore_check import RestoreCheck
@@ -81,6 +82,7 @@ class Deployer:
         """The standby from before a fetched snapshot, whose findings the next one keeps."""
         self._task: asyncio.Task[object] | None = None
         own = self._applier.gate.code
+        self._package = release_name(self._applier.class_versions.newest) if own.id else ""
         self._accepts_replay = self._accepts_loss = self._codes.is_accepted(own)
         self._surroundings = xxhash.xxh3_64_intdigest(
             msgspec.msgpack.encode((self.marks.surroundings, own.modules, own.environment))
@@ -422,12 +424,13 @@ class Deployer:
             set() if deployment is None or self.is_in_force else own.differing_environment(deployment.code)
         )
         changed = format_names(differences - {RELEASE}) if deployment and own.id == deployment.code.id else ""
+        name, package_in_force = own.describe(self._package), self._package if self.is_in_force else ""
         return CodeStatus(
-            in_force="" if deployment is None else str(deployment.code),
+            in_force="" if deployment is None else deployment.code.describe(package_in_force),
             since=0 if deployment is None else deployment.since,
             since_time=0 if deployment is None else deployment.log_time,
             per_host=() if deployment is None else deployment.code.per_host,
-            own=f"{own} with changes in {changed}" if changed else str(own),
+            own=f"{name} with changes in {changed}" if changed else name,
             stage=self.stage.name.lower(),
             waits_for="" if self.switching is None else self.switching.waits_for,
             progress=self.standby.progress if self.standby and self.stage is Stage.PREPARING else "",

@@ -7,6 +7,7 @@ from raftlog.admin.group_view import group_views
 from raftlog.admin.redundancy import Redundancy
 from raftlog.admin.status import cluster_problem, cluster_warnings
 from raftlog.cli.commands.status import as_document
+from raftlog.machine.applying.faults import MIGRATION_MANUAL
 from raftlog.pb.admin_pb2 import CodeStatus
 from raftlog.util.timestamps import time_text
 from tests.raftlog.admin.statuses import answers_of
@@ -54,6 +55,25 @@ def test_many_shards_take_one_line_with_the_last_switch():
         f"code in force: {OLD} since {time_text(13_000_000)} (state machine carts, in 12 shards)"
     ]
     assert why_not_in_force(answers.values()) == ""
+
+
+def test_the_name_of_a_release_comes_from_a_node_that_runs_it():
+    answers = deploying({"n1": "ready", "n3": "ready"})
+    answers["host:2"].groups[0].deployment.in_force += " of release shop 1.2"
+    assert f"{OLD} of release shop 1.2 since" in described(answers)[0]
+
+
+@pytest.mark.parametrize("obstacle", ["", "unapplied", "failed", "pending", "standby"])
+def test_a_migration_has_succeeded_once_every_replica_has_run_it(obstacle):
+    answers = deploying({"n3": "ready"} if obstacle == "standby" else {})
+    for node in answers.values():
+        node.can.vocabulary = node.groups[0].does.vocabulary = 2
+    last = answers["host:3"]
+    last.groups[0].membership_index += obstacle == "unapplied"
+    last.can.vocabulary += obstacle == "pending"
+    last.impairments.extend([f"it has failed ({MIGRATION_MANUAL})"] * (obstacle == "failed"))
+    has_succeeded = described(answers)[0].endswith("version 2, and every migration has succeeded")
+    assert has_succeeded is (not obstacle)
 
 
 def test_a_standby_says_how_much_it_has_converted():
