@@ -23,6 +23,7 @@ from raftlog.checks.command_log import CommandLog
 from raftlog.checks.determinism import CheckFailed
 from raftlog.checks.diagnosis.shrinker import shrink_commands
 from raftlog.checks.generate.calls import CallGenerator
+from raftlog.checks.previous_release import load_previous, shared_modules
 from raftlog.checks.reproduction import as_test
 from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, GroupId
@@ -78,7 +79,7 @@ class _History(msgspec.Struct):
 
 
 def check_upgrade(
-    old: type[StateMachine],
+    old: type[StateMachine] | str | Path,
     new: type[StateMachine],
     commands: Sequence[bytes] | None = None,
     *,
@@ -142,7 +143,9 @@ def check_upgrade(
     - A change of data files or installed packages is a deployment, but alone does not start this check.
 
     Args:
-        old: the previous class, from a copy of its file or renamed in the same file.
+        old: a folder with your modules of the previous release, which has a class of the same module and name as
+            `new`. Its `import` statements find the modules in that folder. Or the previous class itself, from a copy of
+            its file or renamed in the same file; the modules that both classes import are then not compared.
         new: the current class.
         commands: commands from `encode_call` with the old class; None generates them from its annotations.
         backup: a backup file or a copy of a node's data directory, whose state and recorded commands are used.
@@ -150,15 +153,23 @@ def check_upgrade(
             Each of its shards in `backup` is checked, unless you name one, such as `carts.3`.
 
     Example:
-        check_upgrade(shop_v1.Shop, shop.Shop)
+        check_upgrade("previous", shop.Shop)
         check_upgrade(shop_v1.Shop, shop.Shop, backup="copy-of-data")
 
     Raises:
         CheckFailed: the classes differ. The message names the first such command, the likely cause and a fix.
-        LookupError: `backup` has no matching state machine, or several.
+        LookupError: `backup` has no matching state machine, or several; or the folder `old` lacks the class.
         MachineRefused: a restart would lose state of the new class, so no node would start with it.
     """
     check_class(new)
+    if isinstance(old, str | Path):
+        old = load_previous(Path(old), new)
+    elif shared := shared_modules(old, new):
+        text = (
+            f"both classes import the current {', '.join(shared)}, so no change there is found: copy all modules of "
+            f'the previous release into a folder, and call check_upgrade("FOLDER", {new.__name__})'
+        )
+        warnings.warn(text, UpgradeWarning, stacklevel=2)
     if new.version < old.version:
         raise CheckFailed(
             f"{new.__name__} has version {new.version}, and {old.__name__} had {old.version}: no node starts with it"

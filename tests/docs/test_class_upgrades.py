@@ -110,8 +110,10 @@ async def test_a_class_is_changed_and_reverted_under_load(steps):
     await world.stop()
 
 
-def test_the_migration_example_passes_the_upgrade_test(import_source):
-    import_source("old_jobs", JOBS)
+def test_the_migration_example_passes_the_upgrade_test(import_source, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "previous").mkdir()
+    (tmp_path / "previous" / "jobs.py").write_text(JOBS, encoding="utf-8")
     jobs = import_source("jobs", f"{JOBS}\n\n{MIGRATION}")
     import_source("docs_upgrade_test", UPGRADE_TEST).test_upgrade()
     old, new = jobs.OldJobs(), jobs.Jobs()
