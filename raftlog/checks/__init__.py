@@ -12,6 +12,7 @@
 - `debugging`: makes `print`, `logging` and `breakpoint()` act once, in `simulate` too.
 - `lineage`: replays a log across splits.
 - `float_rounding`, `state_growth`, `unordered_sql`: checks for one kind of bug each.
+- `previous_release`: imports the old class from a folder, for `check_upgrade`.
 - `formatting`, `call_source`, `reproduction`: format failure messages and minimal reproductions.
 - `generate`, `detectors`, `diagnosis`: generate calls, observe running commands, and explain failures.
 """
