@@ -112,7 +112,7 @@ def check_upgrade(
     - A default cannot change while a stored object lacks that field. Assign the field in a migration, or first deploy
       a struct without `omit_defaults`, and let such timers and unhandled events end.
     - If the old code has stored a value of the wrong type, an approval converts a number, and otherwise drops the
-      smallest field or row around the value.
+      smallest field or row around the value. Outside rows, a field without a default gets its initial value.
     - A table that keeps its types is linked, and no row is read. Other tables are converted ahead of time, into a
       copy on disk. Without a migration, a key type can change only between an enum or `NamedTuple` and its plain
       values. A `dict` that becomes a `Table` loses its order of insertion, also if you go back. A `Table` that becomes

@@ -49,6 +49,8 @@ GUARDS_SQL_ROWS = 12
 """The first level at which `or replace` and drops run no foreign key actions that a program has not asked for."""
 LIMITS_RESULTS = 12
 """The first level at which a command whose result is too large to send fails, and is rolled back."""
+REPAIRS_FIELDS = 12
+"""The first level at which an approved repair resets a mistyped field without a default, and not its attribute."""
 NAMES_DROPS = 12
 """The first level at which a migration fails for every filled attribute that it neither reads, keeps nor `drops`."""
 

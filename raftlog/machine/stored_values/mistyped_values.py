@@ -1,7 +1,7 @@
 """`Repair`: makes a stored value decodable that has never fitted its annotation, such as `cents / 2` under `int`.
 
 A takeover repairs only with an operator's approval. The snapshot at the switch keeps the old bytes, so every later
-restore of that snapshot by the new code repeats the repair. The result depends on nothing but the bytes and the types.
+restore of that snapshot by the new code repeats the repair. The result depends on nothing but the bytes and the class.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -14,10 +14,12 @@ from msgspec import Raw
 from msgspec import inspect as shapes
 
 from raftlog.core.deployment import StoredNames
+from raftlog.core.versions import REPAIRS_FIELDS
 from raftlog.machine.code.stored_names import ChangedMeanings
-from raftlog.machine.saving.attributes import ClassState
+from raftlog.machine.sandbox.scope import run_outside
 from raftlog.machine.saving.encoded_values import Container, Data, container_in, values_in
 from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.state_kinds import discard_machine, unwrapped_class
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.stored_values.changes import Change, Kind
 from raftlog.machine.stored_values.places import Form, Place, decode_untyped, split_fields
@@ -54,14 +56,13 @@ def restore_repairing(
     version: int,
 ) -> None:
     """Restore a new state machine from the attributes that the code with these `names` has written."""
-    content, saving = b"".join(chunks), machine._state
-    assert saving is not None, "the class has attributes"
+    content = b"".join(chunks)
     try:
         machine.restore([content], version)
     except (ValueError, TypeError) as error:
         try:
             repaired = Repair(
-                saving, ChangedMeanings(names, newest, version), level_of(machine)
+                unwrapped_class(type(machine)), ChangedMeanings(names, newest, version), level_of(machine)
             ).of_attributes(content)
         except AnnotationChanged, ValueError:
             raise error from None
@@ -69,18 +70,22 @@ def restore_repairing(
 
 
 class Repair:
-    """Converts a mistyped number. Any other mistyped value takes the smallest part with it that may be absent."""
+    """Converts a mistyped number. Any other mistyped value takes the smallest part with it that may be absent.
+
+    If there is no such part, the value is replaced by the one at the same place of the attribute's initial value.
+    """
 
     def __init__(
         self,
-        saving: ClassState,
+        cls: type[StateMachine],
         meanings: ChangedMeanings,
         level: int,
         shown: Callable[[object], str] = repr,
         report: Callable[[Change], None] = lambda change: None,
     ) -> None:
-        self._saving, self._meanings, self._shown, self._report = saving, meanings, shown, report
-        self._level = level
+        assert cls._state is not None, "the class has attributes"
+        self._saving, self._meanings, self._shown, self._report = cls._state, meanings, shown, report
+        self._cls, self._level = cls, level
         self._name = ""
 
     def of_attributes(self, content: bytes) -> bytes:
@@ -102,10 +107,23 @@ class Repair:
                 # Row by row, so that the result is the same for any grouping of the rows.
                 rows = self._rows(found[0], data, container, lambda row: self._decodes(container.join(row)))
                 return container.join(list(rows))
-            return self._value(place, data)
+            return self._value(place, data, self._initial_value())
         except _Unusable as unusable:
             self._lose(unusable, f"{place.path} would get its initial value")
             return None
+
+    def _initial_value(self) -> Data | None:
+        """Return the initial value of the attribute, if its parts may replace mistyped values."""
+        if self._level < REPAIRS_FIELDS or self._name in self._saving.table_names:
+            return None
+        try:
+            fresh = run_outside(self._cls)
+        except TypeError:  # only a factory can create the class
+            return None
+        try:
+            return self._saving.encode_attribute(fresh, self._name) or None
+        finally:
+            discard_machine(fresh)
 
     def _decodes(self, data: Data) -> bool:
         try:
@@ -114,15 +132,15 @@ class Repair:
             return False
         return True
 
-    def _value(self, place: Place, data: Data) -> Data:
+    def _value(self, place: Place, data: Data, initial: Data | None = None) -> Data:
         if (found := place.form_of(data)) is not None:
             form, container, content = found
             wrapper = bytes(data)[: len(data) - len(content)]
             if form.is_object and form.is_map:
-                data = wrapper + container.join(list(self._fields(form, content, container)))
+                data = wrapper + container.join(list(self._fields(form, content, container, _parts_of(form, initial))))
             elif form.is_object or isinstance(form.node, shapes.TupleType):
-                items = enumerate(values_in(content, container))
-                data = wrapper + container.join([self._value(form.part(str(at)), item) for at, item in items])
+                items, spares = enumerate(values_in(content, container)), _parts_of(form, initial)
+                data = wrapper + container.join([self._required(form, str(at), item, spares) for at, item in items])
             else:
                 data = wrapper + container.join(list(self._rows(form, content, container)))
         classes = classes_of(place.node)
@@ -147,13 +165,27 @@ class Repair:
                     return new
         raise _Unusable(place, problem)
 
-    def _fields(self, form: Form, data: Data, container: Container) -> Iterator[Data]:
+    def _required(self, form: Form, step: str, data: Data, initial: dict[str, Data]) -> Data:
+        """Repair a part that cannot be absent. `initial` has the parts of the enclosing value at first."""
+        try:
+            return self._value(form.part(step), data, initial.get(step))
+        except _Unusable as unusable:
+            if step not in initial:
+                raise
+            self._lose(unusable, f"{form.part(step).path} would get its initial value")
+            return initial[step]
+
+    def _fields(self, form: Form, data: Data, container: Container, initial: dict[str, Data]) -> Iterator[Data]:
         values = iter(values_in(data, container))
         for key, value in zip(values, values, strict=True):
             field = form.fields.get(step := f".{decode_untyped(key)}")
             try:
-                is_valid = field is None or (field.default is None and bytes(value) == b"\xc0")
-                yield from (key, value if is_valid else self._value(form.part(step), value))
+                if field is None or (field.default is None and bytes(value) == b"\xc0"):
+                    yield from (key, value)
+                elif field.required:
+                    yield from (key, self._required(form, step, value, initial))
+                else:
+                    yield from (key, self._value(form.part(step), value, initial.get(step)))
             except _Unusable as unusable:
                 if field is None or field.required:
                     raise
@@ -179,6 +211,16 @@ class Repair:
 
     def _lose(self, unusable: _Unusable, outcome: str) -> None:
         self._report(Change(Kind.MISTYPED, unusable.place.path, f"{unusable.problem}, so {outcome}"))
+
+
+def _parts_of(form: Form, data: Data | None) -> dict[str, Data]:
+    """Return the fields or items of a value by their steps, if the value has this form."""
+    if data is None or (found := form.place.form_of(data)) is None or found[0] is not form:
+        return {}
+    _, container, content = found
+    if container.is_map:
+        return {f".{name}": part for name, part in split_fields(content).items()}
+    return {str(at): part for at, part in enumerate(values_in(content, container))}
 
 
 def _fits(place: Place, data: Data) -> bool:

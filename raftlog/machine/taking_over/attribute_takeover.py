@@ -57,7 +57,7 @@ class AttributeTakeover:
         self._places = {name: Place(f"{cls.name}.{name}", type_tree(types[name])) for name in types}
         self._with_hooks = {name for name in types if runs_user_code(types[name])}
         self._finder = ChangeFinder(shown, self._report)
-        self._repair = Repair(self._saving, meanings, level, shown, losses.add)
+        self._repair = Repair(cls, meanings, level, shown, losses.add)
         self._filled: dict[str, None] = {}
         """The places in the value that is being compared which have got something other than a constant default."""
         self._groups: dict[str, tuple[list[RowGroup], Any]] = {}

@@ -8,7 +8,7 @@ import pytest
 from pydantic import BaseModel
 
 from raftlog import Machine, Table
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL, REPAIRS_FIELDS
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.taking_over.losses import StateLost
@@ -96,6 +96,29 @@ def test_the_repair_works_for_every_form_of_state(form):
         Applier(new, code=code_named("New")).rebuild(snapshot(old)),
     ):
         assert repr(dict(state.machine.value)) == "{'a': 2}"
+
+
+@dataclass
+class Shelf:
+    best: Row
+    size: tuple[int, int]
+    stock: dict[str, int]
+
+
+@pytest.mark.parametrize("level", [REPAIRS_FIELDS - 1, LEVEL])
+def test_a_field_without_a_default_is_reset_alone_except_at_old_levels(level):
+    def initial() -> Shelf:
+        return Shelf(Row("none", 0), (1, 1), {})
+
+    old = holding(Shelf, Shelf(Row(None, 7), (None, 9), {"tea": 3}), level)
+    new = shop(value=(Shelf, initial), added=(int, int))
+    lost, repaired = "Shop.value", initial()
+    if level == LEVEL:
+        lost, repaired = "Shop.value.size[...]", Shelf(Row("none", 7), (1, 9), {"tea": 3})
+    with pytest.raises(StateLost, match=re.escape(f"so {lost} would get its initial value")):
+        take_over(old, new)
+    restarted = Applier(new, code=code_named("New")).rebuild(snapshot(old))
+    assert take_over(old, new, accepts_loss=True).state.machine.value == restarted.machine.value == repaired
 
 
 def test_a_wider_annotation_keeps_the_value_without_approval():
