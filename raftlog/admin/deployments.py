@@ -164,5 +164,8 @@ def _migrated_to(view: GroupView) -> int:
             return 0
         if any(MIGRATION_MANUAL in text for text in node.impairments):
             return 0
-        versions |= {status.does.vocabulary, (node.can if view.group == META_GROUP else status.can).vocabulary}
+        versions |= {
+            status.does.vocabulary,
+            (node.can if view.group == META_GROUP else status.can).vocabulary,
+        }
     return min(versions) if len(versions) == 1 and min(versions) > 1 else 0

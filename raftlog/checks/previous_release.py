@@ -27,7 +27,9 @@ _numbers = count(1)
 def load_previous(folder: Path, new: type[StateMachine]) -> type[StateMachine]:
     """Return the class in `folder` that has the module and the name of `new`. Raises LookupError."""
     release = _Release(folder.resolve())
-    missing = f"{folder} has no {new.__module__}:{new.__qualname__}: name the folder from which that is imported"
+    missing = (
+        f"{folder} has no {new.__module__}:{new.__qualname__}: name the folder from which that is imported"
+    )
     if not release.has(new.__module__):
         raise LookupError(missing)
     sys.meta_path.insert(0, release)  # it stays, for the imports inside functions
@@ -47,7 +49,9 @@ def shared_modules(old: type[StateMachine], new: type[StateMachine]) -> list[str
         {source.name for source in sources_of(cls).modules if not source.is_package or source.text.strip()}
         for cls in (old, new)
     )
-    is_copy = old.__qualname__ == new.__qualname__ and old.__module__ not in now and new.__module__ not in before
+    is_copy = (
+        old.__qualname__ == new.__qualname__ and old.__module__ not in now and new.__module__ not in before
+    )
     return sorted(before & now) if is_copy and not old.__module__.startswith(_PREFIX) else []
 
 

@@ -620,7 +620,9 @@ class StateMachine(ABC):
         if predecessor is not None:
             cls._raftlog_drops = (drops,) if isinstance(drops, str) else tuple(drops)
         elif drops:
-            raise MachineRefused(f"{cls.__name__} has `drops`, which only a migration uses: name its `predecessor`")
+            raise MachineRefused(
+                f"{cls.__name__} has `drops`, which only a migration uses: name its `predecessor`"
+            )
         if "emits" not in vars(cls):
             inherited = (kind for base in cls.__bases__ for kind in getattr(base, "emits", ()))
             cls.emits = tuple(dict.fromkeys(inherited))

@@ -27,7 +27,9 @@ class _Names(NamedTuple):
     """All names and constants."""
 
 
-def migrate_checked(new: StateMachine, old: StateMachine, make_new: Callable[[], StateMachine], level: int) -> None:
+def migrate_checked(
+    new: StateMachine, old: StateMachine, make_new: Callable[[], StateMachine], level: int
+) -> None:
     """Initialize `new` from its predecessor `old`. `make_new` creates another instance like `new`.
 
     Raises:

@@ -137,10 +137,14 @@ class Repair:
             form, container, content = found
             wrapper = bytes(data)[: len(data) - len(content)]
             if form.is_object and form.is_map:
-                data = wrapper + container.join(list(self._fields(form, content, container, _parts_of(form, initial))))
+                data = wrapper + container.join(
+                    list(self._fields(form, content, container, _parts_of(form, initial)))
+                )
             elif form.is_object or isinstance(form.node, shapes.TupleType):
                 items, spares = enumerate(values_in(content, container)), _parts_of(form, initial)
-                data = wrapper + container.join([self._required(form, str(at), item, spares) for at, item in items])
+                data = wrapper + container.join(
+                    [self._required(form, str(at), item, spares) for at, item in items]
+                )
             else:
                 data = wrapper + container.join(list(self._rows(form, content, container)))
         classes = classes_of(place.node)
@@ -175,7 +179,9 @@ class Repair:
             self._lose(unusable, f"{form.part(step).path} would get its initial value")
             return initial[step]
 
-    def _fields(self, form: Form, data: Data, container: Container, initial: dict[str, Data]) -> Iterator[Data]:
+    def _fields(
+        self, form: Form, data: Data, container: Container, initial: dict[str, Data]
+    ) -> Iterator[Data]:
         values = iter(values_in(data, container))
         for key, value in zip(values, values, strict=True):
             field = form.fields.get(step := f".{decode_untyped(key)}")

@@ -12,9 +12,15 @@ _WAYS_OUT: Final = {
     Kind.MISTYPED: "to keep a mistyped value, let the annotation allow it, as in `int | float`",
 }
 
+type Approved = frozenset[tuple[Kind, str]]
+"""Losses, each as its kind and its place."""
+
 
 class StateLost(Exception):
     """A class can restore a snapshot only by changing or losing a part of it. The message names that part."""
+
+    named: Approved = frozenset()
+    """The losses that the message names."""
 
 
 class NameReplaced(StateLost):
@@ -22,9 +28,10 @@ class NameReplaced(StateLost):
 
 
 class Losses:
-    """The first change of each kind at each place. An approval covers them all, so a rejection names them together."""
+    """The first change of each kind at each place. A rejection names all that lack an approval."""
 
-    def __init__(self, *, accepts_loss: bool, only_reads: bool) -> None:
+    def __init__(self, *, accepts_loss: bool, only_reads: bool, approved: Approved = frozenset()) -> None:
+        self._approved = approved
         self._accepts_loss = accepts_loss
         self._only_reads = only_reads
         self._changes: dict[tuple[Kind, str], Change] = {}
@@ -55,11 +62,14 @@ class Losses:
                 f"{_listed(varying)}. Give it a constant default in the class body, such as None, and assign the real "
                 "value in a command"
             )
+        changes = [change for change in changes if (change.kind, change.place) not in self._approved]
         if changes and not self._accepts_loss:
             kinds = {change.kind for change in changes}
             ways = "; ".join(way for kind, way in _WAYS_OUT.items() if kind in kinds)
             error = NameReplaced if Kind.REPLACED in kinds else StateLost
-            raise error(_listed(changes) + (ways and f" ({ways})"))
+            lost = error(_listed(changes) + (ways and f" ({ways})"))
+            lost.named = frozenset((change.kind, change.place) for change in changes)
+            raise lost
 
 
 def _listed(changes: list[Change]) -> str:

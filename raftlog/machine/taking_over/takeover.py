@@ -38,7 +38,7 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.stored_values.changes import Change, ChangeFinder, Kind
 from raftlog.machine.stored_values.places import Place, split_fields
 from raftlog.machine.taking_over.attribute_takeover import AttributeTakeover
-from raftlog.machine.taking_over.losses import Losses, NameReplaced, StateLost
+from raftlog.machine.taking_over.losses import Approved, Losses, NameReplaced, StateLost
 from raftlog.machine.typed_machine import Machine, method_name_in
 from raftlog.machine.values.codec import map_head
 from raftlog.machine.values.type_tree import type_tree
@@ -90,6 +90,7 @@ class Takeover:
         applier: Applier,
         *,
         accepts_loss: bool,
+        approved: Approved = frozenset(),
         only_reads: bool = False,
         names: StoredNames | None = None,
     ) -> None:
@@ -97,11 +98,14 @@ class Takeover:
 
         Args:
             accepts_loss: whether an operator has approved all losses.
+            approved: the losses that an operator has approved otherwise.
             only_reads: whether no replica will use the state, so that a default which varies is one more loss.
             names: the `stored_names` of the other code, in place of those in the snapshot.
         """
         self._applier = applier
-        self._new_losses = partial(Losses, accepts_loss=accepts_loss, only_reads=only_reads)
+        self._new_losses = partial(
+            Losses, accepts_loss=accepts_loss, only_reads=only_reads, approved=approved
+        )
         self._names = names
         self._writer: tuple[int, StoredNames, int] | None = None
         """The class version and the names of the code that has written the last snapshot, if that has passed."""

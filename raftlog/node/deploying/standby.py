@@ -304,7 +304,7 @@ class Standby:
         if self.has_unproved_replay:
             self._accepts_replay = True
         else:
-            self._takeover = TakeoverCheck(self._replica, accepts_loss=True)
+            self._takeover = self._takeover.with_approval()
         self.stage, self._failure, self.has_unproved_replay = Stage.PREPARING, "", False
         self.cannot_cross = None
         self._context.schedule_full_run()

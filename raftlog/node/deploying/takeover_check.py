@@ -12,6 +12,7 @@ from raftlog.machine.code.sources import serializer_of
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotRefused
+from raftlog.machine.taking_over.losses import Approved
 from raftlog.machine.taking_over.takeover import StateLost, TakenOver, Takeover
 from raftlog.node.state.replica_state import ReplicaState
 from raftlog.storage.snapshots import Manifest
@@ -26,13 +27,22 @@ class Rejected(Exception):
 class TakeoverCheck:
     """Runs the `Takeover` of one replica outside the event loop."""
 
-    def __init__(self, replica: ReplicaState, *, accepts_loss: bool) -> None:
+    def __init__(
+        self, replica: ReplicaState, *, accepts_loss: bool, approved: Approved = frozenset()
+    ) -> None:
+        self._replica, self._accepts_loss = replica, accepts_loss
+        self._approved = self._named = approved
+        """`_named` also has the losses of the last rejection."""
         self._context = replica.context
         self._applier = replica.applier
-        self._takeover = Takeover(replica.applier, accepts_loss=accepts_loss)
+        self._takeover = Takeover(replica.applier, accepts_loss=accepts_loss, approved=approved)
         weakref.finalize(self, self._takeover.forget)  # it has reference cycles, and keeps files
         self.converted: tuple[str, float] | None = None
         """The table that is being converted, and the share of its rows that is done."""
+
+    def with_approval(self) -> TakeoverCheck:
+        """Return a check that also accepts the losses which the last rejection has named, and no others."""
+        return TakeoverCheck(self._replica, accepts_loss=self._accepts_loss, approved=self._named)
 
     async def restore(self, pieces: AsyncIterator[bytes | SharedFile], *, is_rehearsal: bool) -> TakenOver:
         """Restore a snapshot's stream with the node's own class. Raises Rejected."""
@@ -55,6 +65,7 @@ class TakeoverCheck:
         except (SnapshotRefused, StateLost) as error:
             reason = str(error).removesuffix(f" ({MANUAL})")
             if isinstance(error, StateLost):
+                self._named = self._approved | error.named
                 approval = self._applier.gate.code.id_of_all_hosts
                 reason += f". If that is intended, start the nodes with --accept-code {approval}"
             raise Rejected(f"{reason} ({MANUAL})") from error

@@ -130,7 +130,9 @@ def test_drops_needs_a_predecessor():
 def test_level_11_fails_only_for_a_likely_rename(form):
     replayed = partial(migrated, form, level=RELEASE_0_6)
     for migrate in (None, forget):
-        with pytest.raises(MachineRefused, match=r"Shop\.sold would be lost, and the class has total instead"):
+        with pytest.raises(
+            MachineRefused, match=r"Shop\.sold would be lost, and the class has total instead"
+        ):
             replayed(migrate, sold=(), total=(int, int))
     with pytest.raises(MachineRefused, match=r"Shop\.orders would be lost, and the class has sales instead"):
         replayed(nothing, orders=(), sales=orders(form))

@@ -267,6 +267,42 @@ def test_a_rejection_ends_with_its_cause_and_not_before(has_helper):
     scenario()
 
 
+class Untaxed(Machine):
+    name = "Till"
+    fees: list[int]
+    duties: int = 0
+
+    def __init__(self) -> None:
+        self.fees = []
+
+
+@till_test()
+async def test_an_approval_does_not_cover_a_loss_that_arises_later(world):
+    ENVIRONMENT["tax"] = 1
+    try:
+        await pay(world)
+        world.machine, host = Untaxed, world.hosts[0]
+        await host.stop()
+        await host.start()
+        deployer = deployer_of(host)
+        await until(lambda: deployer.stage is Stage.FAILED, 30)
+        assert "taxes" in deployer.problem
+        async with client_of(world, "user") as client:
+            await client.call(Till.pay_later, 3_600_000_000)
+        await until(
+            lambda: deployer.standby.known_to >= node_of(leader_of(world)).replica(0).applier.applied.index,
+            30,
+        )
+        assert "timer" not in deployer.accept()[0]
+        await until(lambda: deployer.stage is not Stage.PREPARING, 30)
+        assert "a pending timer would fail" in deployer.problem
+        assert "taxes" not in deployer.problem
+        deployer.accept()
+        await until(lambda: deployer.stage is Stage.READY, 30)
+    finally:
+        ENVIRONMENT["tax"] = 0
+
+
 class BadlyMigrated(Till, predecessor=Till):
     name = "Till"
     version = 2
