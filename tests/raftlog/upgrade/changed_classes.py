@@ -83,7 +83,7 @@ class Shop(Machine, emits=[Billed]):
         return self.accounts.get(name, 0)
 """
 MIGRATED = """
-class Shop(Machine, predecessor=OldShop):
+class Shop(Machine, predecessor=OldShop, drops=["income", "sold", "given", "bills", "limit"]):
     version = 2
     accounts: dict[str, Decimal]
 

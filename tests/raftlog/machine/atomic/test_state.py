@@ -332,7 +332,7 @@ def test_a_failed_migration_leaves_the_old_state_and_no_new_file(tmp_path, befor
 
 
 def test_a_migration_fails_if_no_snapshot_could_hold_its_result(tmp_path):
-    unset = shop(predecessor=shop(), __annotations__={"rows": Table[str, Row], "total": int})
+    unset = shop(predecessor=shop(), __annotations__={"rows": Table[str, Row], "sold": int, "total": int})
     versions, machine = first_of(unset, tmp_path)
     with pytest.raises(MachineRefused, match="total is annotated but never set"):
         versions.migrate(machine, 2)

@@ -263,7 +263,7 @@ class OnDisk(Counts, predecessor=InMemory):
         self.add(100)
 
 
-class InMemoryAgain(InMemory, predecessor=OnDisk):
+class InMemoryAgain(InMemory, predecessor=OnDisk, drops=["counts"]):
     name, version = "Counts", 3
 
     def migrate(self, old: OnDisk) -> None:
