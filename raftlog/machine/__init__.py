@@ -22,6 +22,7 @@ Encoding calls:
 - `serialization`, `values`, `invalid_defaults`: which types are allowed, and their deterministic encoding.
 - `command_catalog`: the commands that a class knows, for rolling upgrades.
 - `call_signatures`, `call_layout`, `call_history`: keep a call whole under a class that differs from its caller's.
+- `pending_messages`: finds the timers and events that a class would misread after a migration.
 - `shard_key`, `sharding`: the shard of a key and of a call, and which classes can be sharded.
 - `key_routes`: the keys of a call in a form that two classes can compare.
 - `division`, `seal`: how a class's state divides in a split, and the seal that freezes the state meanwhile.

@@ -81,8 +81,10 @@ class BadCommand(CallFailed):
     If `refusal.retry_after` is set, the caller's class is not deployed, and the same call may succeed once it is.
 
     No call is applied without a part that you sent, with two exceptions: a field or parameter that the nodes do not
-    know is dropped if it has your class's default, or if a deployment has removed it. After you go back to earlier
-    code, a removed field counts as new. Where the defaults of the two classes differ, your default applies.
+    know is dropped if it has your class's default, or if a deployment has removed it and the method has nothing new
+    in its place. After you go back to earlier code, a removed field counts as new. Where the defaults of the two
+    classes differ, your default applies. A call is also rejected if its result lacks a field that a deployment has
+    removed or may have renamed.
     """
 
 
@@ -154,7 +156,10 @@ class SessionExpired(CallUnknown):
 
 
 class AnswerGone(CallUnknown):
-    """This attempt did not run the command. An earlier attempt may have, but its result is no longer stored."""
+    """This attempt did not run the command. An earlier attempt may have, but its result is no longer stored.
+
+    The result of an idempotency key is also gone once a release has replaced one of its fields.
+    """
 
 
 class LeadershipLost(Portable, Exception):

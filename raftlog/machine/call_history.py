@@ -3,20 +3,25 @@
 Nothing else tells a removed field from a field that is yet to be deployed. Each switch carries the history on, in its
 `StoredNames`. Going back to an earlier code undoes the history since, so that the fields of the withdrawn code count
 as new again.
+
+A release that drops a name from a method's arguments and adds another may have renamed it. Such a name does not count
+as removed, so a call that uses the name is rejected.
 """
 
-from collections.abc import Iterator
+import re
+from collections.abc import Collection, Iterator
 from contextlib import suppress
+from functools import lru_cache, partial
 from typing import Any, Final
 
 import msgspec
 
 from raftlog.core.deployment import Code, Deployment, StoredNames
-from raftlog.machine.call_layout import paths_in
+from raftlog.machine.call_layout import has_replaced_field, paths_in
 from raftlog.machine.command_catalog import decode_catalog
-from raftlog.machine.state_kinds import unwrapped_class
+from raftlog.machine.state_kinds import unwrapped_class, unwrapped_machine
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.typed_machine import Machine, machine_methods
+from raftlog.machine.typed_machine import Machine, machine_methods, method_name_in
 from raftlog.machine.values.codec import TYPE_KEY
 
 _LABEL: Final = "calls"
@@ -31,10 +36,19 @@ class _History(msgspec.Struct):
     """The codes that lead to the code in force, oldest first, each with the paths that it has removed."""
     signatures: dict[str, int] = {}
     """The signatures of the code in force, by the names and aliases of its methods."""
+    former_results: list[str] = []
+    """The paths in results that only other codes had. Going back keeps them, as it keeps the remembered results."""
+    accepts_loss: bool = False
+    """Whether an operator has approved what the code in force loses."""
 
 
 def call_history(
-    machine: type[StateMachine], code: Code, before: Deployment | None, catalog: bytes
+    machine: type[StateMachine],
+    code: Code,
+    before: Deployment | None,
+    catalog: bytes,
+    *,
+    accepts_loss: bool = False,
 ) -> StoredNames:
     """Return the history for a switch from `before` to `code`, whose class is `machine`.
 
@@ -44,17 +58,27 @@ def call_history(
         return ()
     calls = {name: method.call for method in machine_methods(machine).values() for name in method.call.ids}
     paths = {path for name, call in calls.items() for path in paths_in(call.layout, name)}
-    history = _history_in(before) or _History(sorted(_catalog_paths(catalog)))
+    logged = _history_in(before)
+    history = logged or _History(sorted(_catalog_paths(catalog)))
+    extended = _extended_methods(paths, history.paths, has_names=logged is not None)
+    paths |= _result_paths(machine)
     ids, own = [id for id, _ in history.codes], code.id_of_all_hosts
     if own in ids:
         codes = history.codes[: ids.index(own) + 1]
     else:
         # A path of a removed method needs no entry: the whole call fails.
-        removed = (path for path in history.paths if path not in paths and path.partition("/")[0] in calls)
-        codes = [*history.codes, (own, sorted(removed))]
+        gone = {path for path in history.paths if path not in paths and _method_in(path) in calls}
+        replaced = {path for path in gone if _method_in(path) in extended and not _is_in_result(path)}
+        codes = [(id, sorted({*removed} - replaced)) for id, removed in (*history.codes, (own, gone))]
     if len(codes) > _MAX_CODES:
         codes[:2] = [(codes[1][0], sorted({*codes[0][1], *codes[1][1]}))]
-    history = _History(sorted(paths), codes, {name: call.signature_hash for name, call in calls.items()})
+    former = {*history.former_results, *filter(_is_in_result, history.paths)}
+    predecessor = machine._predecessor
+    while predecessor is not None:
+        former |= _result_paths(predecessor)
+        predecessor = predecessor._predecessor
+    signatures = {name: call.signature_hash for name, call in calls.items()}
+    history = _History(sorted(paths), codes, signatures, sorted(former - paths), accepts_loss)
     return ((_LABEL, (("", msgspec.json.encode(history).decode()),)),)
 
 
@@ -67,6 +91,61 @@ def removed_paths(deployment: Deployment | None) -> frozenset[str]:
 def signature_in_force(deployment: Deployment | None, name: str) -> int | None:
     """Return the signature of a method in the code in force; None if there is no such method, or no history."""
     return (_history_in(deployment) or _History()).signatures.get(name)
+
+
+def is_loss_approved(deployment: Deployment) -> bool:
+    """Return whether an operator has approved what the code in force loses."""
+    return (_history_in(deployment) or _History()).accepts_loss
+
+
+def would_misread(machine: StateMachine, deployment: Deployment | None, call: bytes, result: bytes) -> bool:
+    """Return whether the remembered result of a call has a field that the running class may have renamed."""
+    if deployment is None or not (former := _former_results(deployment.names)):
+        return False
+    if not isinstance(machine := unwrapped_machine(machine), Machine) or not (
+        method := machine.method_in(call)
+    ):
+        return False
+    path = f"{method_name_in(call)}/result"
+    return any(each.startswith(path) for each in former) and has_replaced_field(
+        result, method.call.result_outline, path, former
+    )
+
+
+@lru_cache(maxsize=16)
+def _former_results(names: StoredNames) -> frozenset[str]:
+    entry = dict(names).get(_LABEL)
+    return frozenset(msgspec.json.decode(entry[0][1], type=_History).former_results if entry else ())
+
+
+def _result_paths(machine: type[StateMachine]) -> set[str]:
+    methods = machine_methods(machine).values() if issubclass(machine, Machine) else ()
+    return {
+        path
+        for method in methods
+        for name in method.call.ids
+        for layout in method.call.result_outline.alternatives
+        for path in paths_in(layout, f"{name}/result")
+    }
+
+
+def _extended_methods(paths: Collection[str], before: Collection[str], *, has_names: bool) -> set[str]:
+    """Return the methods whose arguments have a new field or parameter. A parameter that has only moved is not new."""
+    without_position = partial(re.compile(r"/\d+=").sub, "/=")
+    known = set(map(without_position, before))
+    return {
+        _method_in(path)
+        for path in paths
+        if without_position(path) not in known and (has_names or "=" not in path)
+    }
+
+
+def _method_in(path: str) -> str:
+    return path.partition("/")[0]
+
+
+def _is_in_result(path: str) -> bool:
+    return path.partition("/")[2].startswith("result")
 
 
 def _history_in(deployment: Deployment | None) -> _History | None:

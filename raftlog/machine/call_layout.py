@@ -1,18 +1,22 @@
-"""`Layout` describes how a class encodes a call, and `fit_call` rewrites a call for a class with another layout.
+"""`Layout` describes how a class encodes a value, and `compare` says how a class with another layout can read it.
 
-Decoders skip the fields that they do not know, so decoding cannot show that a call would lose a part. Two layouts can.
+Decoders skip the fields that they do not know, so decoding cannot show that a value would lose a part. Two layouts can.
 
 A *path* names a place in a call: `pay/1.currency` is the field `currency` of the first argument of `pay`. Containers
 and unions add no step. A place that is encoded by position also has a path with its name, such as `pay/2=note`.
+The paths in the result of `pay` begin with `pay/result`.
+
+An *outline* is a layout that says only which fields have defaults, and has no rules. It serves for results and events,
+which nothing rewrites.
 """
 
 import copy
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
-from enum import IntEnum
+from enum import Enum, IntEnum, auto
 from functools import partial
 from itertools import chain, cycle, repeat
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec import NODEFAULT, UNSET, Raw
@@ -46,6 +50,8 @@ from raftlog.machine.values.nodes import (
 _split_array = msgspec.msgpack.Decoder(list[Raw]).decode
 _decode_names = msgspec.msgpack.Decoder(list[str]).decode
 _WRAPPER_START = map_head(2) + encode(TYPE_KEY)
+_OPTIONAL = (b"",)
+"""Stands for any default in an outline."""
 
 
 class Form(IntEnum):
@@ -90,22 +96,70 @@ class UnknownPart(ValueError):
     """A call uses a part that the receiving class lacks. The message names the part, such as `payment.currency`."""
 
 
-def layout_of(node: shapes.Type) -> Layout:
+class Conversion(NamedTuple):
+    """How a reader gets the values of a writer with another layout."""
+
+    convert: Callable[[bytes], bytes]
+    """Rewrites a value so that it means the same to the reader. Raises UnknownPart if this value has no such form."""
+    reason: str
+    """Why the reader must not decode the writer's bytes as they are, or "". A reason names a field."""
+
+
+def compare(writer: Part, reader: Part, path: str, removed: Collection[str] = ()) -> Conversion:
+    """Compare two layouts of the values at `path`. `removed` has the paths that deployments have dropped.
+
+    - A default fills only a field that the writer never had, so not a field that is in `removed`.
+    - If each side has a field that the other side lacks, that may be a rename, and nothing is dropped or filled.
+    - Otherwise the reader may skip what the writer has added. `convert` is stricter, because a command would store
+      what is left: it leaves out only a field that is in `removed`, or that has the writer's default.
+
+    `convert` also adds a default that the writer has omitted, if the reader has another default. Values that do not
+    decode stay as they are. An outline has too little for `convert`.
+    """
+    gaps = dict[_Gap, str]()
+    for gap, place, label in _gaps(writer, reader, path, writer.name):
+        gaps.setdefault(_Gap.DROPPED if gap is _Gap.OPTIONAL and place in removed else gap, label)
+    surplus = gaps.get(_Gap.SURPLUS)
+    lacking = gaps.get(_Gap.OPTIONAL) or gaps.get(_Gap.REQUIRED) or gaps.get(_Gap.DROPPED)
+    if is_replaced := bool(surplus and lacking):
+        reason = f"`{surplus}` has no place, and `{lacking}` would get no value"
+    elif lacking := gaps.get(_Gap.DROPPED) or gaps.get(_Gap.REQUIRED):
+        reason = f"`{lacking}` would get no value"
+    else:
+        reason = f"`{gaps[_Gap.MOVED]}` has another position" if _Gap.MOVED in gaps else ""
+    fitting = _Fitting(() if is_replaced else removed)
+    return Conversion(partial(fitting.whole, own=writer, accepted=reader, path=path), reason)
+
+
+def compare_calls(writer: Layout, reader: Layout, removed: Collection[str]) -> Conversion:
+    """Compare two layouts of a whole call. The reader's name for the method begins the paths."""
+    return compare(Part("", (writer,)), Part("", (reader,)), str(reader.tag), removed)
+
+
+def outline_of(node: shapes.Type, name: str) -> Part:
+    """Return the outline of any type. `name` is the value's name for people."""
+    return Part(name, _alternatives(node, is_outline=True))
+
+
+def layout_of(node: shapes.Type, *, is_outline: bool = False) -> Layout:
     """Return the layout of a type that is not a union."""
+    part_of = _outlined_part if is_outline else _part_of
+    alternatives = partial(_alternatives, is_outline=is_outline)
     node = unwrapped(node)
     name = codec_of(node, ARGUMENTS).name
     limits = " ".join(
         f"{limit}={value}"
         for limit in ("gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "pattern", "tz")
-        if (value := getattr(node, limit, None)) is not None
+        if not is_outline and (value := getattr(node, limit, None)) is not None
     )
     if isinstance(node, OBJECT_TYPES):
         is_array = isinstance(node, shapes.NamedTupleType) or getattr(node, "array_like", False)
-        form, parts = Form.POSITIONAL if is_array else Form.NAMED, [*map(_part_of, node.fields)]
+        form, parts = Form.POSITIONAL if is_array else Form.NAMED, [*map(part_of, node.fields)]
         if isinstance(node, ModelType):
             form = Form.MODEL
-            parts += map(_part_of, node.private)
-            parts += [Part(EXTRA_KEY, _alternatives(node.extra))] if node.extra else []
+            parts += map(part_of, node.private)
+            if node.extra:
+                parts.append(Part(EXTRA_KEY, alternatives(node.extra), _OPTIONAL if is_outline else ()))
         tag, field = getattr(node, "tag", None), getattr(node, "tag_field", None) or ""
         # The signatures of calls are hashes of layouts, in which a call's tag has msgspec's default name.
         return Layout(form, name, False, tuple(parts), tag, "type" if field == TAG_FIELD else field)
@@ -115,23 +169,30 @@ def layout_of(node: shapes.Type) -> Layout:
         (shapes.DictType, Form.DICT),
     ):
         if isinstance(node, kind):
-            inner = tuple(Part("", _alternatives(child)) for child in children(node))
+            inner = tuple(Part("", alternatives(child)) for child in children(node))
             return Layout(form, name, parts=inner, rules=limits)
+    if is_outline:
+        return Layout(Form.VALUE, name)
     members: Iterable[Any] = node.cls if isinstance(node, shapes.EnumType) else getattr(node, "values", ())
     values = sorted(repr(getattr(member, "value", member)) for member in members)
     return Layout(Form.VALUE, name, rules=limits or " ".join(values))
 
 
-def _alternatives(node: shapes.Type) -> tuple[Layout, ...]:
+def _alternatives(node: shapes.Type, *, is_outline: bool = False) -> tuple[Layout, ...]:
     if not isinstance(node := unwrapped(node), shapes.UnionType):
-        return (layout_of(node),)
+        return (layout_of(node, is_outline=is_outline),)
     union = UnionCodec(node, ARGUMENTS)
     wrapped = union.wrapped if isinstance(node, MixedUnion) else ()
     return tuple(
         msgspec.structs.replace(layout, is_wrapped=layout.is_wrapped or codec in wrapped)
         for part, codec in zip(node.types, union.alternatives, strict=True)
-        for layout in _alternatives(part)
+        for layout in _alternatives(part, is_outline=is_outline)
     )
+
+
+def _outlined_part(field: shapes.Field) -> Part:
+    defaults = () if field.required else _OPTIONAL
+    return Part(field.encode_name, _alternatives(field.type, is_outline=True), defaults)
 
 
 def _part_of(field: shapes.Field) -> Part:
@@ -185,24 +246,89 @@ def paths_in(layout: Layout, path: str) -> Iterator[str]:
             yield from paths_in(alternative, inner)
 
 
-def fit_call(body: bytes, own: Layout, accepted: Layout, removed: Collection[str]) -> bytes:
-    """Rewrite a call with the layout `own`, so that it means the same to a class with the layout `accepted`.
+def has_fields(part: Part) -> bool:
+    """Return whether the values of a part may hold an object."""
+    return any(inner.name or has_fields(inner) for layout in part.alternatives for inner in layout.parts)
 
-    A part that the class lacks is left out if it has the caller's default, or if its path is in `removed`. A default
-    that the caller has omitted is added if the class has another. Values that do not decode stay as they are.
 
-    Raises:
-        UnknownPart: the call uses any other part that the class lacks.
-    """
-    return _Fitting(removed).array(body, own, accepted, str(accepted.tag), "")
+class _Gap(Enum):
+    """How a field differs between a writer and a reader."""
+
+    SURPLUS = auto()
+    """Only the writer has the field. Only the reader has it in the next three cases."""
+    OPTIONAL = auto()
+    REQUIRED = auto()
+    DROPPED = auto()
+    MOVED = auto()
+
+
+def _gaps(writer: Part, reader: Part, path: str, label: str) -> Iterator[tuple[_Gap, str, str]]:
+    """Yield the differences between two layouts, each with its path and the same place for people."""
+    for own in writer.alternatives if writer.alternatives != reader.alternatives else ():
+        if (other := _counterpart(own, writer, reader)) is None:
+            continue
+        if own.form in (Form.ITEMS, Form.DICT):
+            for part, target in zip(own.parts, other.parts, strict=True):
+                yield from _gaps(part, target, path, label)
+            continue
+        is_array = own.form is Form.POSITIONAL
+        positions = {part.name: at for at, part in enumerate(own.parts)}
+        sources = (
+            _sources(own.parts, other.parts)
+            if is_array
+            else [positions.get(each.name) for each in other.parts]
+        )
+        for at, (source, target) in enumerate(zip(sources, other.parts, strict=True)):
+            place, inner = _path_of(other, at, path), _within(label, target, at)
+            if source is None or source >= len(own.parts):
+                yield _Gap.OPTIONAL if target.defaults else _Gap.REQUIRED, place, inner
+                continue
+            if is_array and source != at:
+                yield _Gap.MOVED, place, inner
+            yield from _gaps(own.parts[source], target, place, inner)
+        for at, part in enumerate(own.parts):
+            if at not in sources:
+                yield _Gap.SURPLUS, _path_of(own, at, path), _within(label, part, at)
+
+
+def _counterpart(own: Layout, writer: Part, reader: Part) -> Layout | None:
+    """Return the reader's alternative that decodes the writer's alternative `own`, if both have parts alike."""
+    forms = (Form.NAMED, Form.MODEL) if own.form in (Form.NAMED, Form.MODEL) else (own.form,)
+    candidates = [each for each in reader.alternatives if each.form in forms]
+    same = (each for each in candidates if each.name == own.name or each.tag == own.tag is not None)
+    names = {each.name for each in writer.alternatives}
+    return next(chain(same, (each for each in candidates if each.name not in names)), None)
+
+
+def _path_of(layout: Layout, position: int, path: str) -> str:
+    if layout.form is Form.POSITIONAL:
+        return f"{path}/{position + (layout.tag is not None)}"
+    return f"{path}.{layout.parts[position].name}"
 
 
 def find_ignored_field(data: bytes, layout: Layout, path: str, removed: Collection[str]) -> str:
     """Return the path of a field in an encoded value that decoding would skip and that is not `removed`, or ""."""
+    skipped = (place for gap, place in _gaps_in(data, layout, path) if gap is _Gap.SURPLUS)
+    return next((place for place in skipped if place not in removed), "")
+
+
+def has_replaced_field(data: bytes, reader: Part, path: str, former: Collection[str]) -> bool:
+    """Apply the rule of `compare` for renames to a value whose writer is unknown, but had the `former` paths."""
+    layout, content = _type_of(data, reader.alternatives)
+    gaps = {
+        gap for gap, place in _gaps_in(content, layout, path) if gap is not _Gap.SURPLUS or place in former
+    }
+    return gaps == {_Gap.SURPLUS, _Gap.OPTIONAL}
+
+
+def _gaps_in(data: bytes, layout: Layout, path: str) -> Iterator[tuple[_Gap, str]]:
+    """Yield the paths of the fields that only an encoded value has, and of the named fields that it lacks."""
     found: Iterable[tuple[str, bytes | Raw, Part | None]] = ()
     if layout.form in (Form.NAMED, Form.MODEL) and _is_map(data):
         items, known = split_map(data) or [], {part.name: part for part in layout.parts}
-        fields = zip(map(msgspec.msgpack.decode, items[::2]), items[1::2], strict=True)
+        names = [*map(msgspec.msgpack.decode, items[::2])]
+        yield from ((_Gap.OPTIONAL, f"{path}.{name}") for name in known if name not in (*names, EXTRA_KEY))
+        fields = zip(names, items[1::2], strict=True)
         found = (
             (f"{path}.{name}", item, known.get(name))
             for name, item in fields
@@ -220,13 +346,10 @@ def find_ignored_field(data: bytes, layout: Layout, path: str, removed: Collecti
         found = zip(repeat(path), split_map(data) or (), cycle(layout.parts))
     for place, item, part in found:
         if part is None:
-            if place not in removed:
-                return place
+            yield _Gap.SURPLUS, place
         elif any(each.parts for each in part.alternatives):
             inner, content = _type_of(bytes(item), part.alternatives)
-            if ignored := find_ignored_field(content, inner, place, removed):
-                return ignored
-    return ""
+            yield from _gaps_in(content, inner, place)
 
 
 class _Fitting:
@@ -234,6 +357,14 @@ class _Fitting:
 
     def __init__(self, removed: Collection[str]) -> None:
         self._removed = removed
+
+    def whole(self, data: bytes, *, own: Part, accepted: Part, path: str) -> bytes:
+        match own.alternatives, accepted.alternatives:
+            # The tag of a call may be another name of the method.
+            case [Layout(Form.POSITIONAL) as call], [Layout(Form.POSITIONAL) as other] if not own.name:
+                is_same = (call.tag, call.parts) == (other.tag, other.parts)
+                return data if is_same else self.array(data, call, other, path, "")
+        return self.value(data, own, accepted, path, own.name)
 
     def value(self, data: bytes, own: Part | None, accepted: Part, path: str, label: str) -> bytes:
         if own is not None and own.alternatives == accepted.alternatives:

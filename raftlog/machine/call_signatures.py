@@ -5,6 +5,9 @@ frame. If the class that will run the call has the same signature, nothing else 
 call and sends its layout. The caller then rewrites the call with `Adaptation`, and declares the node's signature, or
 finds that the call has to wait for a deployment. So a rewritten call runs only under the layout that it was made for.
 
+A *full signature* also covers the fields of the result, so a caller that would misread the result learns that before
+the call runs. A node accepts both kinds, because the nodes and clients of the previous release know only the first.
+
 Between its arrival and its log entry, a command keeps a signature that is not known to be right in the upper half of
 its `machine_version`. No entry has such a *stamp*.
 """
@@ -18,7 +21,7 @@ import msgspec
 
 from raftlog.core.ids import Micros
 from raftlog.machine.call_errors import NOT_IN_FORCE
-from raftlog.machine.call_layout import Layout, UnknownPart, find_ignored_field, fit_call
+from raftlog.machine.call_layout import Layout, Part, UnknownPart, compare, compare_calls, find_ignored_field
 from raftlog.machine.method import ADAPTED, Call, declaration_of, read_call_name, signature_in
 from raftlog.machine.result import Kind, Result, UnknownCallRefusal, refusal
 from raftlog.machine.typed_machine import Machine, machine_methods
@@ -45,6 +48,8 @@ class Accepted(msgspec.Struct, frozen=True, array_like=True):
     """The paths that an earlier code had (`raftlog.machine.call_history`)."""
     methods: tuple[str, ...] = ()
     """The names and aliases of all methods, if `layout` is None."""
+    result: Part | None = None
+    """The outline of the method's results. None if the node knows no full signatures."""
 
 
 class SignatureRefusal(UnknownCallRefusal, frozen=True, array_like=True):
@@ -78,29 +83,32 @@ class Adaptation:
     """
 
     def __init__(self, method: Call, accepted: Accepted) -> None:
-        self._own = method
-        self._accepted = accepted
-        self._removed = frozenset(accepted.removed)
-        self._alias = next((name for name in method.ids if name in accepted.methods), None)
         self.method = copy.copy(method)
-        if accepted.layout is not None:
-            signature = signature_in(accepted.layout)
-            is_equal = signature == method.signature_hash
-            name = str(accepted.layout.tag)
+        self._problem = ""
+        """Why no call of the method can run, or ""."""
+        layout, removed = accepted.layout, frozenset(accepted.removed)
+        if layout is not None:
+            name, signature = str(layout.tag), signature_in(layout, accepted.result)
+            is_equal = signature_in(layout) == method.signature_hash
             self.method.declaration = declaration_of(name, signature if is_equal else signature | ADAPTED)
-        elif self._alias is not None:
-            self.method.declaration = declaration_of(self._alias, method.signature_hash)
+            if accepted.result is not None and (
+                reason := compare(accepted.result, method.result_outline, f"{name}/result", removed).reason
+            ):
+                self._problem = f"the caller would misread its result, where {reason}"
+        elif alias := next((name for name in method.ids if name in accepted.methods), None):
+            layout = msgspec.structs.replace(method.layout, tag=alias)
+            self.method.declaration = declaration_of(alias, method.full_signature)
+        else:
+            kind, known = "query" if method.is_query else "command", ", ".join(accepted.methods) or "none"
+            layout, self._problem = method.layout, f"it has no {kind} {method.ids[0]!r}; it has: {known}"
+        self._convert = compare_calls(method.layout, layout, removed).convert
 
     def rewrite(self, body: bytes) -> bytes | Result:
         """Return a call of the caller's class in the accepted form, or the call's final result if it has none."""
-        own, layout = self._own, self._accepted.layout
-        if layout is None and self._alias is not None:
-            layout = msgspec.structs.replace(own.layout, tag=self._alias)
-        if layout is None:
-            kind, known = "query" if own.is_query else "command", ", ".join(self._accepted.methods) or "none"
-            return not_in_force(f"it has no {kind} {own.ids[0]!r}; it has: {known}")
+        if self._problem:
+            return not_in_force(self._problem)
         try:
-            return fit_call(body, own.layout, layout, self._removed)
+            return self._convert(body)
         except UnknownPart as part:
             return not_in_force(f"it cannot represent {part}")
 
@@ -125,9 +133,12 @@ class Signatures:
         self._calls = {name: method.call for method in methods for name in method.call.ids}
         self._cached_foreign = lru_cache(256)(self._foreign)
 
-    def declaration(self) -> bytes:
+    def declaration(self, *, is_full: bool = True) -> bytes:
         """Return the signatures of all methods, in the form of `ClientFrame.signatures`."""
-        rows = [declaration_of(name, call.signature_hash) for name, call in self._calls.items()]
+        rows = [
+            declaration_of(name, call.full_signature if is_full else call.signature_hash)
+            for name, call in self._calls.items()
+        ]
         return array_head(len(rows)) + b"".join(rows)
 
     def foreign(self, declarations: bytes) -> Mapping[str, int]:
@@ -140,7 +151,7 @@ class Signatures:
             name: signature
             for name, signature in declared(declarations).items()
             if not name.startswith(_BUILT_IN)
-            and (name not in self._calls or signature != self._calls[name].signature_hash)
+            and (name not in self._calls or not _is_signature_of(self._calls[name], signature))
         }
 
     def ignored_field(self, body: bytes, removed: Collection[str]) -> str:
@@ -159,11 +170,13 @@ class Signatures:
         name = name_in(body)
         if (call := self._calls.get(name)) is None:
             accepted = Accepted(None, methods=tuple(self._calls))
-        elif signature & ~ADAPTED == call.signature_hash:
+        elif _is_signature_of(call, signature & ~ADAPTED):
             return None
         else:
             paths = sorted(path for path in removed if path.startswith(f"{name}/"))
-            accepted = Accepted(msgspec.structs.replace(call.layout, tag=name), tuple(paths))
+            accepted = Accepted(
+                msgspec.structs.replace(call.layout, tag=name), tuple(paths), (), call.result_outline
+            )
         reason = f"{NOT_IN_FORCE}it has other arguments for {name!r:.100}. Nothing was applied: call again"
         return Result(
             Kind.FAILED, msgspec.msgpack.encode(SignatureRefusal(reason, None, _RETRY_AFTER, None, accepted))
@@ -171,6 +184,10 @@ class Signatures:
 
 
 signatures_of = cache(Signatures)
+
+
+def _is_signature_of(call: Call, signature: int) -> bool:
+    return signature in (call.signature_hash, call.full_signature)
 
 
 def declared(declarations: bytes) -> dict[str, int]:

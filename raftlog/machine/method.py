@@ -29,7 +29,7 @@ import msgspec
 from msgspec.inspect import DateTimeType, Metadata, StructType
 
 from raftlog.core.versions import KEEPS_VALUES, LEVEL, REQUIRES_UNITS
-from raftlog.machine.call_layout import Layout, layout_of
+from raftlog.machine.call_layout import Layout, Part, has_fields, layout_of, outline_of
 from raftlog.machine.errors import TAG_FIELD, MachineError, error_decoder, union_of
 from raftlog.machine.invalid_defaults import ForbiddenDefaults, lenient_decoder
 from raftlog.machine.result import check_result_size
@@ -544,9 +544,19 @@ class Call:
         return signature_in(self.layout)
 
     @cached_property
+    def result_outline(self) -> Part:
+        """The fields within the method's results."""
+        return outline_of(type_tree(self.result_type), "result")
+
+    @cached_property
+    def full_signature(self) -> int:
+        """A hash of the parameters and of the fields within the results."""
+        return signature_in(self.layout, self.result_outline)
+
+    @cached_property
     def declaration(self) -> bytes:
         """The method's row in `ClientFrame.signatures`."""
-        return declaration_of(self.ids[0], self.signature_hash)
+        return declaration_of(self.ids[0], self.full_signature)
 
     def explain_mismatch(self, parts: Sequence[object] | None, error: Exception) -> str:
         """Explain a decoding error in terms of the method's parameters. `parts` is the call as an array, or None."""
@@ -676,9 +686,10 @@ class Call:
         return TypeError(f"{self.where}: {self._with_names(str(error))}{hint}")
 
 
-def signature_in(layout: Layout) -> int:
+def signature_in(layout: Layout, result: Part | None = None) -> int:
     """Return the signature of a method with this layout: an even number of 31 bits, which no alias changes."""
-    return max(zlib.crc32(msgspec.msgpack.encode(layout.parts)) >> 1 & ~ADAPTED, 4)
+    parts = (*layout.parts, result) if result is not None and has_fields(result) else layout.parts
+    return max(zlib.crc32(msgspec.msgpack.encode(parts)) >> 1 & ~ADAPTED, 4)
 
 
 def declaration_of(name: str, signature: int) -> bytes:

@@ -389,9 +389,8 @@ class Applier:
             if isinstance(record, Switch) and record.replayed is not None:
                 self.digest = self._digest_of_results
         runner.context.table_limit = self.gate.table_limit
-        runner.context._requires_secret = (deployment := self.gate.deployment) is not None and bool(
-            deployment.code.id
-        )
+        deployment = runner.deployment = self.gate.deployment
+        runner.context._requires_secret = deployment is not None and bool(deployment.code.id)
         self._clock.advance(
             entry, self.applied, entry.log_time - self.log_time, self.migrations.versions.level
         )

@@ -9,10 +9,12 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, TypeVar
 
+from raftlog.core.deployment import Deployment
 from raftlog.core.entry import OWN_NODE, Command
 from raftlog.core.ids import GroupId, Index, Micros
 from raftlog.core.versions import (
     COMMANDS_ARE_ATOMIC,
+    COMPARES_LAYOUTS,
     HOLDS_FAILED_TIMERS,
     HOLDS_RESTORED_TIMERS,
     TIMERS_WAIT_FOR_SPACE,
@@ -32,6 +34,7 @@ from raftlog.machine.builtin.idempotency import FIRST_KEY_ID
 from raftlog.machine.builtin.sessions import NOT_RUN, Session, Sessions
 from raftlog.machine.builtin.tables import TABLES, Tables, runs_under_seal
 from raftlog.machine.builtin.timer_table import Timer
+from raftlog.machine.call_history import would_misread
 from raftlog.machine.event import EventBuffer
 from raftlog.machine.leader_view import LeaderView, WatchesLeader
 from raftlog.machine.protocols import (
@@ -159,6 +162,8 @@ class CommandRunner:
         """Whether such an exception `needs_state_digest`."""
         self.stopped: ApplyStopped | None = None
         """The error that stopped applying, or None if the state is usable."""
+        self.deployment: Deployment | None = None
+        """The code in force at the current entry."""
         self.seal: Seal | None = None
         self.seal_change: SealChange | None = None
         """The current entry's change of the seal."""
@@ -297,6 +302,14 @@ class CommandRunner:
                 ordinal = len(results)
                 results.append(self._handle_fault(commands[ordinal], ordinal, error))
 
+    def _would_misread(self, command: Command, remembered: Result) -> bool:
+        return (
+            remembered.kind is Kind.OK
+            and command.machine == MACHINE
+            and self.context.level >= COMPARES_LAYOUTS
+            and would_misread(self.machine, self.deployment, command.body, remembered.body)
+        )
+
     def _run_one(self, command: Command, ordinal: int, index: Index, results: list[Result]) -> None:
         """Filter one command through the session table, dispatch it to its state machine, and append its result."""
         # Not even the session table may change: the children have copies of it, and take the retry.
@@ -310,6 +323,8 @@ class CommandRunner:
         if has_key:
             self.context.session = 0
             admitted = self.sessions.keys.admit(command, self.sessions.time, self.context.level)
+            if admitted is not None and self._would_misread(command, admitted):
+                admitted = Result(Kind.ANSWER_GONE)
         else:
             self.context.session = command.client_id
             admitted = self.sessions.admit(command, index) if command.client_id else None

@@ -7,12 +7,14 @@ import msgspec
 
 from raftlog.core.entry import MAX_COMMANDS, Entry
 from raftlog.core.ids import Index
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC, Versions
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, COMPARES_LAYOUTS, Versions
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.command_runner import CommandRunner
 from raftlog.machine.applying.entry_clock import EntryClock
 from raftlog.machine.applying.faults import CallInterrupted, FaultReport
+from raftlog.machine.call_history import is_loss_approved
 from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.pending_messages import KEEP_OLD_FORM, TimerUnconverted, misread_timers
 from raftlog.machine.saving.stream_format import FailedMigration
 from raftlog.machine.state_machine import ApplyStopped, StateMachine
 from raftlog.past.levels import RELEASE_0_2, RELEASE_0_5
@@ -75,6 +77,7 @@ class Migrations:
         # The commands of this entry have drawn the random values of their ordinals.
         self._runner.context.ordinal = MAX_COMMANDS - 1
         try:
+            self._check_timers()
             machine = self._runner.in_sandbox(
                 migrate, self._runner.machine, versions.command_version, versions.level
             )
@@ -93,6 +96,17 @@ class Migrations:
         if machine is not self._runner.machine:
             self._runner.replace_machine(machine, versions.level)
             self._on_outcome(None)
+
+    def _check_timers(self) -> None:
+        """Raise if the next class would misread a timer. The old class may have set the timer since the takeover."""
+        runner, deployment = self._runner, self._runner.deployment
+        if self.versions.level < COMPARES_LAYOUTS or deployment is None or not deployment.code.id:
+            return
+        if not is_loss_approved(deployment):
+            new = self._class_versions.class_at(self.versions.command_version)
+            problems = misread_timers(type(runner.machine), new, runner.tables.timers.in_order())
+            if problem := runner.in_sandbox(next, problems, ""):
+                raise TimerUnconverted(f"{problem} ({KEEP_OLD_FORM})")
 
     def repair_timers(self, previous_level: int, entry: Entry) -> None:
         """Repair the timers once declared errors no longer drop them. A sealed state waits until the seal is lifted."""

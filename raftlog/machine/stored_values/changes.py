@@ -23,6 +23,8 @@ class Kind(Enum):
     """The class no longer has the name, and either has no new name, or the value was the default."""
     REPLACED = auto()
     """The class drops a value that is not the default and adds a name, as a rename does."""
+    UNCONVERTED = auto()
+    """The class would misread a timer or an event, which no migration converts."""
     MISTYPED = auto()
     """The value has never fitted its annotation."""
     FILLED = auto()

@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from raftlog.machine.pending_messages import KEEP_OLD_FORM
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.stored_values.changes import Change, Kind
 
@@ -9,6 +10,7 @@ WRITE_MIGRATION: Final = "name the `predecessor`, write `migrate` and raise `ver
 _MAX_NAMED: Final = 5
 _WAYS_OUT: Final = {
     Kind.REPLACED: f"to keep a value, keep its name, or {WRITE_MIGRATION}",
+    Kind.UNCONVERTED: KEEP_OLD_FORM,
     Kind.MISTYPED: "to keep a mistyped value, let the annotation allow it, as in `int | float`",
 }
 
@@ -48,11 +50,11 @@ class Losses:
         if self.table:
             self.affected_tables.add(self.table)
 
-    def add_problem(self, problem: str, where: str = "") -> None:
+    def add_problem(self, problem: str, where: str = "", kind: Kind = Kind.CHANGED) -> None:
         """Add a change that is described as "PLACE would ...", unless the description is empty."""
         if problem:
             place, would, rest = f"{where} {problem}".lstrip().partition(" would ")
-            self.add(Change(Kind.CHANGED, place, f"{would}{rest}".lstrip()))
+            self.add(Change(kind, place, f"{would}{rest}".lstrip()))
 
     def check(self) -> None:
         """Raise SnapshotRefused if replicas would differ, and StateLost if a change lacks its approval."""
@@ -66,7 +68,7 @@ class Losses:
         if changes and not self._accepts_loss:
             kinds = {change.kind for change in changes}
             ways = "; ".join(way for kind, way in _WAYS_OUT.items() if kind in kinds)
-            error = NameReplaced if Kind.REPLACED in kinds else StateLost
+            error = NameReplaced if kinds & {Kind.REPLACED, Kind.UNCONVERTED} else StateLost
             lost = error(_listed(changes) + (ways and f" ({ways})"))
             lost.named = frozenset((change.kind, change.place) for change in changes)
             raise lost

@@ -22,6 +22,7 @@ from raftlog.machine.handler import handlers_of
 from raftlog.machine.invalid_defaults import lenient_decoder
 from raftlog.machine.masking import masked_value
 from raftlog.machine.method import Call
+from raftlog.machine.pending_messages import misread_events, misread_timers
 from raftlog.machine.saving.encoded_values import Data, ValueReader
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import PARTS_KEY, detect_composed, detect_tables
@@ -106,6 +107,7 @@ class Takeover:
         self._new_losses = partial(
             Losses, accepts_loss=accepts_loss, only_reads=only_reads, approved=approved
         )
+        self._only_reads = only_reads
         self._names = names
         self._writer: tuple[int, StoredNames, int] | None = None
         """The class version and the names of the code that has written the last snapshot, if that has passed."""
@@ -157,6 +159,9 @@ class Takeover:
                         self._attributes.check_names, unwrapped_machine(state.machine), (), {}
                     )
             applier.run_isolated(self._check_messages, state)
+            is_own = head.deployment is not None and applier.gate.is_own(head.deployment.code)
+            if not self._only_reads and (self._names is not None or not is_own):
+                applier.run_isolated(self._check_successors, state)
             self._losses.check()
             on_failure.pop_all()
         return TakenOver(state, self._losses.dropped, sorted(self._losses.affected_tables))
@@ -333,10 +338,21 @@ class Takeover:
                         places[key] = Place(f"in an unhandled event, {kind}", type_tree(handler.kinds[kind]))
                     in_events.compare(places[key], self._meanings.stored_place(key), event.body, new)
 
+    def _check_successors(self, state: RestoredState) -> None:
+        """Check the timers and events of a predecessor, which runs until the migration, against the newest class."""
+        running, newest = type(unwrapped_machine(state.machine)), self._applier.class_versions.newest
+        timers = state.tables.timers.in_order()
+        for problem in chain(misread_timers(running, newest, timers), misread_events(running, newest)):
+            self._losses.add_problem(problem, kind=Kind.UNCONVERTED)
+
     def _finder_without(self, *ignored: Kind) -> ChangeFinder:
-        return ChangeFinder(
-            self._shown, lambda change: None if change.kind in ignored else self._losses.add(change)
-        )
+        def report(change: Change) -> None:
+            if change.kind is Kind.REPLACED:
+                change = change._replace(kind=Kind.UNCONVERTED)
+            if change.kind not in ignored:
+                self._losses.add(change)
+
+        return ChangeFinder(self._shown, report)
 
     def _compare_arguments(
         self, call: Call, body: bytes, finder: ChangeFinder, places: dict[str, Place]

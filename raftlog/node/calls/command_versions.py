@@ -72,7 +72,12 @@ class CommandVersions:
         waiting = {
             at: reply for at, reply in error_replies.items() if plain[at].machine_version > self._version
         }
-        return {**error_replies, **self.signatures.rejections(commands), **waiting}
+        mismatched = self.signatures.rejections(commands)
+        for at in mismatched:
+            version = plain[at].machine_version
+            if version > self._version and self.signatures.needs_migration(commands[at]):
+                waiting.setdefault(at, self._errors.upgrade_pending(version, self._version, "the result"))
+        return {**error_replies, **mismatched, **waiting}
 
     def _rejections(self, commands: Sequence[Command]) -> Mapping[int, Result]:
         error_replies = self._applier.checks.rejections(commands)

@@ -11,8 +11,10 @@ from raftlog.core.deployment import Deployment
 from raftlog.core.entry import Command
 from raftlog.core.ids import Micros
 from raftlog.core.raft import Raft
+from raftlog.core.versions import COMPARES_LAYOUTS
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.call_history import removed_paths
+from raftlog.machine.call_layout import compare
 from raftlog.machine.call_signatures import (
     MAX_VERSION,
     STAMP_SHIFT,
@@ -110,11 +112,17 @@ class SignatureCheck:
                     self._ignored = now, path
         self._searched = second, spent
 
-    @cached_property
+    @property
     def own_declaration(self) -> bytes:
         """The signatures of the node's class, against which the commands without a stamp were checked."""
-        newest = unwrapped_class(self._applier.class_versions.newest)
-        return signatures_of(newest).declaration() if issubclass(newest, Machine) else b""
+        return self._own_declarations[self._raft.state.membership.versions.level >= COMPARES_LAYOUTS]
+
+    @cached_property
+    def _own_declarations(self) -> tuple[bytes, bytes]:
+        """The signatures for a leader of the previous release, and the full signatures."""
+        if not issubclass(newest := unwrapped_class(self._applier.class_versions.newest), Machine):
+            return b"", b""
+        return signatures_of(newest).declaration(is_full=False), signatures_of(newest).declaration()
 
     @cached_property
     def own_logic(self) -> int:
@@ -162,6 +170,16 @@ class SignatureCheck:
             if command.machine == MACHINE and command.machine_version > MAX_VERSION
         }
         return {position: result for position, result in rejections.items() if result is not None}
+
+    def needs_migration(self, command: Command) -> bool:
+        """Return whether a stamped command is of the newest class, which would misread a predecessor's result."""
+        newest = unwrapped_class(self._applier.class_versions.newest)
+        if not issubclass(newest, Machine) or not issubclass(self._class, Machine):
+            return False
+        old, new = self._class.method_in(command.body), newest.method_in(command.body)
+        if old is None or new is None or command.machine_version >> STAMP_SHIFT != new.call.full_signature:
+            return False
+        return bool(compare(old.call.result_outline, new.call.result_outline, "").reason)
 
     def _rejection(
         self, signatures: Signatures, body: bytes, signature: int, *, is_query: bool = False

@@ -16,6 +16,7 @@ from raftlog.core.deployment import (
     Crossing,
     Deployment,
     Stage,
+    StoredNames,
     Switch,
     common_code,
     encode_record,
@@ -143,7 +144,10 @@ class Deployer:
             marked, replayed = self.standby.crossed_results, self.standby.replayed
         newest, catalog = self._applier.class_versions.newest, self._state.membership.calls
         before = self.deployment or self._inherited
-        names = (*stored_names(newest), *call_history(newest, code, before, catalog)) if code.id else ()
+        names: StoredNames = ()
+        if code.id:
+            history = call_history(newest, code, before, catalog, accepts_loss=self._accepts_loss)
+            names = (*stored_names(newest), *history)
         return encode_record(Switch(marked, self.marks.surroundings, code, names, replayed))
 
     # -- standing by

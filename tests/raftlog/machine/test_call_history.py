@@ -43,3 +43,9 @@ def test_going_back_removes_no_field() -> None:
 
 def test_the_catalog_stands_in_for_a_code_without_a_history() -> None:
     assert removed_after("a", catalog=encode_catalog(till_with("ab"))) == "b"
+
+
+def test_a_field_that_may_have_been_renamed_does_not_count_as_removed() -> None:
+    assert removed_after("ab", "ac") == ""
+    assert removed_after("ab", "a", "ab-2", "ac") == ""
+    assert removed_after("ac", catalog=encode_catalog(till_with("ab"))) == ""

@@ -10,8 +10,18 @@ import pydantic
 import pytest
 
 from raftlog import Machine, command
-from raftlog.machine.call_layout import UnknownPart, find_ignored_field, fit_call, paths_in
+from raftlog.machine.call_layout import (
+    Layout,
+    Part,
+    UnknownPart,
+    compare,
+    compare_calls,
+    find_ignored_field,
+    outline_of,
+    paths_in,
+)
 from raftlog.machine.method import Call
+from raftlog.machine.values.type_tree import type_tree
 
 
 def call_of(annotation: Any) -> Call:
@@ -20,6 +30,10 @@ def call_of(annotation: Any) -> Call:
         def pay(self, value: annotation) -> None: ...
 
     return Till.pay.call
+
+
+def fit_call(body: bytes, own: Layout, accepted: Layout, removed: Any) -> bytes:
+    return compare_calls(own, accepted, removed).convert(body)
 
 
 def arrived(own: Any, accepted: Any, value: Any, removed: Any = ()) -> Any:
@@ -153,3 +167,50 @@ def test_a_new_member_of_a_union_is_not_read_as_an_old_member() -> None:
 def test_a_renamed_class_changes_nothing() -> None:
     own, accepted = (make_dataclass(name, [AMOUNT]) for name in ("Payment", "Charge"))
     assert arrived(list[own], list[accepted], [own(5)]) == [accepted(5)]
+
+
+@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_default_fills_only_a_field_that_the_writer_never_had(kind: str, place: str) -> None:
+    def outline(*fields: tuple[Any, ...]) -> Part:
+        return outline_of(type_tree(PLACES[place][0](KINDS[kind](list(fields)))), "result")
+
+    def paths(part: Part) -> set[str]:
+        return {path for layout in part.alternatives for path in paths_in(layout, "")}
+
+    short, long, renamed = outline(AMOUNT), outline(AMOUNT, CURRENCY), outline(AMOUNT, ("unit", str, "EUR"))
+    assert not compare(short, long, "").reason
+    assert not compare(long, short, "", paths(long) - paths(short)).reason
+    assert "currency` would get" in compare(short, long, "", paths(long) - paths(short)).reason.lower()
+    assert "currency` would get" in compare(short, outline(AMOUNT, CURRENCY[:2]), "").reason.lower()
+    if kind in ("array struct", "named tuple"):  # a position keeps its value under another name
+        assert not compare(long, renamed, "").reason
+        assert "position" in compare(outline(AMOUNT, CURRENCY[:2]), outline(CURRENCY[:2], AMOUNT), "").reason
+    else:
+        assert "currency` has no place" in compare(long, renamed, "").reason.lower()
+
+
+def test_a_removed_field_is_not_dropped_for_a_class_that_has_another_field() -> None:
+    old, new = (make_dataclass("Payment", [(name, int, 0)]) for name in ("amount", "cents"))
+    with pytest.raises(UnknownPart, match="amount"):
+        arrived(old, new, old(5), ["pay/1.amount"])
+
+
+def test_the_bytes_of_layouts_and_signatures_stay() -> None:
+    payment = make_dataclass("Payment", [AMOUNT, CURRENCY])
+
+    class Till(Machine):
+        @command
+        def pay(self, cents: int = 1) -> payment: ...
+
+    call = Till.pay.call
+    assert (
+        msgspec.msgpack.encode(call.layout).hex()
+        == "9703a3706179c29193a563656e7473919700a3696e74c290c0a0a091c40101a3706179a474797065a0"
+    )
+    assert msgspec.msgpack.encode(call.result_outline).hex() == (
+        "93a6726573756c74919701a75061796d656e74c29293a6616d6f756e74919700a3696e74c290c0a0"
+        "a09093a863757272656e6379919700a3737472c290c0a0a091c400c0a0a090"
+    )
+    assert (call.signature_hash, call.full_signature) == (979722934, 372275092)
+    assert call_of(int).full_signature == call_of(int).signature_hash

@@ -76,6 +76,15 @@ class Old(Base):
     def close(self, day: int, note: str = "") -> int:
         return day
 
+    @command
+    def void(self, payment: OldPayment) -> int:
+        return payment.id
+
+
+@dataclass
+class BarePayment:
+    id: int
+
 
 class New(Base):
     """Removes `memo` and `note`, and adds a field, a parameter, an enum member and a method."""
@@ -93,6 +102,10 @@ class New(Base):
     @command
     def close(self, day: int) -> int:
         return day
+
+    @command
+    def void(self, payment: BarePayment) -> int:
+        return payment.id
 
     @command
     def refund(self, id: int) -> int:
@@ -115,7 +128,7 @@ OTHER_VALUES = {Old: {"memo": "thanks"}, New: {"way": "card", "currency": "JPY",
 
 def expected(caller: type, in_force: type, given: dict[str, str]) -> dict[str, str] | None:
     """The model: what the code in force sees of a call, or None if the call must fail."""
-    if caller is New and in_force is Old and given:
+    if caller is not in_force and given:  # `New` may have renamed `memo`
         return None
     return {name: given.get(name, default) for name, default in DEFAULTS[in_force].items()}
 
@@ -274,6 +287,7 @@ def test_a_caller_without_signatures_may_send_unknown_fields_and_removed_paramet
                 assert (await client.execute(traced)).kind is Kind.OK
                 assert (await client.execute(close)).body == b"\x07"
                 assert await client.call(Old.close, 7, "late") == 7
+                assert await client.call(Old.void, OldPayment(7, memo="late")) == 7
                 unknown = msgspec.msgpack.encode(["close", 7, "late", "more"])
                 with pytest.raises(BadCommand):
                     await client.execute(unknown)
@@ -328,9 +342,10 @@ def test_json_may_have_removed_parts_and_a_standby_does_not_reject_for_good_what
         await until(lambda: deployer_of(last).standby and deployer_of(last).deployment.names, 30)
         assert await send(last, "quote", payments=[{"id": 1, "currency": "JPY"}]) is retry
         assert await send(last, "refund", id=1) is retry
-        assert await send(first, "quote", payments=with_memo) == DEFAULTS[New]
+        assert await send(first, "quote", payments=with_memo) is invalid  # it may have been renamed
+        assert await send(first, "void", payment=with_memo[0]) == 1
         assert await send(first, "close", day=7, note="late") == 7
-        assert await send(first, "quote", payments=[{"id": 1, "memo": "x", "misspelt": 1}]) is invalid
+        assert await send(first, "void", payment={"id": 1, "memo": "x", "misspelt": 1}) is invalid
 
     run(scenario)
 
@@ -356,7 +371,7 @@ def test_nodes_whose_defaults_differ_for_good_serve_all_callers() -> None:
     async def scenario(world) -> None:
         follower = followers_of(world)[0]
         check = follower.node.replica(META_GROUP).signatures
-        check.own_declaration = signatures_of(New).declaration()
+        check._own_declarations = (signatures_of(New).declaration(),) * 2
         async with client_of(world, "caller", [follower], follow=False) as client:
             assert (await client.execute(encode_call(Old.pay, [OldPayment(1)]))).kind is Kind.OK
             assert await client.call(Old.close, 7) == 7
@@ -380,7 +395,11 @@ def test_a_field_that_a_caller_without_signatures_loses_is_reported_unless_it_wa
         assert ["'pay/1.currency'" in each for each in notices(world)] == [True]
         assert not leader_of(world).node.impairments
         await deploy(world, New)
-        await pay(world, {"id": 3, "memo": "thanks", "currency": "JPY"})
+        await pay(world, {"id": 3, "currency": "JPY"})
+        async with client_of(world, "caller") as client:
+            assert (await client.execute(encode_call(Old.void, OldPayment(3, memo="thanks")))).kind is Kind.OK
         assert not notices(world)
+        await pay(world, {"id": 4, "memo": "thanks"})
+        assert ["'pay/1.memo'" in each for each in notices(world)] == [True]
 
     run(scenario)
