@@ -18,7 +18,10 @@ from raftlog.machine.typed_machine import Machine, method_name_in
 from raftlog.machine.values.type_tree import type_tree
 from raftlog.util.text import describe_error
 
-KEEP_OLD_FORM: Final = "a migration converts no timer or event: keep the old field, or keep the old command or event beside a new one"
+KEEP_OLD_FORM: Final = (
+    "a migration converts no timer or event: keep the old field, or keep the old command or event beside a "
+    "new one"
+)
 
 
 class TimerUnconverted(Exception):
