@@ -19,7 +19,7 @@ _WITHOUT_REFERENCES = 2
 
 def encode_bytecode(code: CodeType) -> str:
     """Return the text of a module's or a function's code, without the path at which it was compiled."""
-    return _HEADER + encodebytes(marshal.dumps(_with_file(code, ""), _WITHOUT_REFERENCES)).decode()
+    return _HEADER + encodebytes(marshal.dumps(_converted(code, ""), _WITHOUT_REFERENCES)).decode()
 
 
 def decode_bytecode(text: str, file: str) -> CodeType:
@@ -27,7 +27,8 @@ def decode_bytecode(text: str, file: str) -> CodeType:
     if not text.startswith(_HEADER):
         raise ImportError(f"{file} has no source, and was compiled for another version of Python")
     content = decodebytes(text.removeprefix(_HEADER).encode())
-    return _with_file(marshal.loads(content), file)  # noqa: S302 - as trusted as any stored source
+    code: CodeType = _converted(marshal.loads(content), file)  # noqa: S302 - as trusted as any stored source
+    return code
 
 
 def definitions_in(module: CodeType) -> str:
@@ -95,8 +96,19 @@ def _nested(code: CodeType) -> Iterator[CodeType]:
             yield from _nested(each)
 
 
-def _with_file(code: CodeType, file: str) -> CodeType:
-    constants = tuple(
-        _with_file(each, file) if isinstance(each, CodeType) else each for each in code.co_consts
-    )
-    return code.replace(co_filename=file, co_consts=constants)
+def _converted(constant: Any, file: str) -> Any:
+    """Convert a constant to its stored form or back: set the file of all code, and exchange slices and lists.
+
+    `_WITHOUT_REFERENCES` cannot hold a slice. A list can stand for it, because no constant is a list.
+    """
+    match constant:
+        case CodeType():
+            return constant.replace(co_filename=file, co_consts=_converted(constant.co_consts, file))
+        case tuple():
+            return tuple(_converted(each, file) for each in constant)
+        case slice():
+            return [constant.start, constant.stop, constant.step]
+        case list():
+            return slice(*constant)
+        case _:
+            return constant

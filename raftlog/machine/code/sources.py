@@ -344,10 +344,12 @@ def _read(name: str, spec: ModuleSpec | None) -> Source | None:
     if file.endswith(tuple(EXTENSION_SUFFIXES)):
         return Source(name, file, f"{hash_of_file(Path(file))}\n", is_package, Form.EXTENSION)
     loader: Any = spec.loader
+    code = None
     with suppress(Exception):  # a loader may be the user's, and need not have this method
-        if (code := loader.get_code(getattr(loader, "name", name))) is not None:
-            return Source(name, file, bytecode.encode_bytecode(code), is_package, Form.BYTECODE)
-    return None
+        code = loader.get_code(getattr(loader, "name", name))
+    if not isinstance(code, CodeType):
+        return None
+    return Source(name, file, bytecode.encode_bytecode(code), is_package, Form.BYTECODE)
 
 
 def _modules_below(package: str, spec: ModuleSpec | None) -> Iterator[str]:

@@ -84,6 +84,18 @@ def release(home: Path, module: str, fees: str, pack: Callable[[Files, Path], Fi
     return install(home, pack({name.replace(".", "/") + ".py": text for name, text in texts.items()}, home))
 
 
+def test_bytecode_with_slices_is_identified_and_restored(tmp_path):
+    text = (
+        f"{MACHINE}class Key:\n    def __getitem__(self, key): return key\nKEYS = Key()[:2], Key()[1::3, 4]\n"
+    )
+    with running_in(install(tmp_path, compiled({"shop.py": text}, tmp_path))), pinned_imports():
+        machine = import_pinned("shop").Shop
+        assert not why_unidentified(machine)
+        (source,) = sources_of(machine).modules
+    exec(source.compile(), namespace := {"__name__": "shop"})  # noqa: S102
+    assert namespace["KEYS"] == (slice(2), (slice(1, None, 3), 4))
+
+
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_a_change_is_seen_and_the_stored_class_runs(tmp_path, layout):
     module, codes = LAYOUTS[layout][0], []
