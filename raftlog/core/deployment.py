@@ -7,6 +7,7 @@ by hashes, and never contain any. A fourth kind limits the size of tables, until
 
 from collections.abc import Collection, Iterable, Sequence
 from enum import IntEnum
+from itertools import combinations
 from typing import Final, TypeAlias
 
 import msgspec
@@ -14,6 +15,7 @@ import msgspec
 from raftlog.core.digests import have_same_results
 from raftlog.core.entry import NEW_HISTORY, Entry, EntryKind
 from raftlog.core.ids import EntryId, GroupId, Index, Micros, NodeId, Term
+from raftlog.core.versions import NAMES_DETAILS
 from raftlog.past.levels import RELEASE_0_6
 
 MARK: Final = b"mark state"
@@ -26,6 +28,14 @@ RELEASE: Final = "the release"
 """The item of an environment that holds the value of `--release`. It never belongs to a host."""
 FILE_PREFIX: Final = "the file "
 """How the name of a data file begins in an environment. Items without an article are libraries."""
+VERSION_PREFIX: Final = "the version of "
+EXTRAS_PREFIX: Final = "the extras of "
+BUILD_PREFIX: Final = "the build of "
+DETAIL_PREFIXES: Final = VERSION_PREFIX, EXTRAS_PREFIX, BUILD_PREFIX
+"""How the names of *details* begin, as in `the build of numpy for cp315-cp315-manylinux_2_28_x86_64`.
+
+A detail is compared only if both environments have it: an older log names none, and another processor has other builds.
+"""
 
 Surroundings: TypeAlias = tuple[tuple[str, str], ...]
 """The names and versions of Python, and of the libraries, variables and data files that a class may use, sorted."""
@@ -71,6 +81,11 @@ class Code(msgspec.Struct, frozen=True, array_like=True):
         """The names of the modules, and of the items of the environment."""
         return {name for name, _ in (*self.modules, *(self.environment or ()))}
 
+    @property
+    def details(self) -> set[str]:
+        """The names of the environment's details."""
+        return {name for name, _ in self.environment or () if name.startswith(DETAIL_PREFIXES)}
+
     def may_run(self, in_force: Code) -> bool:
         """Return whether a node with this code may run the entries of the code `in_force`."""
         if self.former is not None and in_force.environment is None and self.former.may_run(in_force):
@@ -88,12 +103,20 @@ class Code(msgspec.Struct, frozen=True, array_like=True):
         """Return the items that differ. An environment that is not named differs from none."""
         if self.environment is None or other.environment is None:
             return set()
-        return {name for name, _ in set(self.environment) ^ set(other.environment)}
+        differing = {name for name, _ in set(self.environment) ^ set(other.environment)}
+        return differing and differing - (self.details ^ other.details)
+
+    def without(self, items: Collection[str]) -> Code:
+        """Return this code without some items of its environment."""
+        environment = self.environment and tuple(item for item in self.environment if item[0] not in items)
+        return msgspec.structs.replace(self, environment=environment)
 
     def at_level(self, level: int) -> Code:
         """Return this code as the nodes of a feature level know it."""
-        if level >= RELEASE_0_6:
+        if level >= NAMES_DETAILS:
             return self
+        if level >= RELEASE_0_6:
+            return self.without(self.details)
         return msgspec.structs.replace(self.former or self, environment=None, per_host=self.per_host)
 
 
@@ -102,7 +125,16 @@ def common_code(codes: Sequence[Code], per_host: Iterable[str] = ()) -> Code:
     first = codes[0]
     assert all(code.logic == first.logic for code in codes), f"no code is common to {codes}"
     differing = {*per_host, *(name for code in codes for name in first.differences(code))}
+    for one, other in combinations(codes[1:], 2):  # `first` may lack a detail in which two others differ
+        differing |= one.differing_environment(other) & one.details
     return msgspec.structs.replace(first, per_host=tuple(sorted(differing)), former=None)
+
+
+def short_name(part: str) -> str:
+    """Return the module, library or file by which `--per-host` names a part of a code."""
+    if part.startswith(DETAIL_PREFIXES):
+        return part.partition(" of ")[2].partition(" ")[0]
+    return part.removeprefix(FILE_PREFIX)
 
 
 class Marked(msgspec.Struct, frozen=True, array_like=True):

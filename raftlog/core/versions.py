@@ -47,6 +47,8 @@ LIMITS_ALL_STATES = 12
 """The first level at which scarce disk space also limits SQL databases, key-value stores and topics."""
 GUARDS_SQL_ROWS = 12
 """The first level at which `or replace` and drops run no foreign key actions that a program has not asked for."""
+NAMES_DETAILS = 12
+"""A switch also names the extras and builds of its libraries, and the libraries that raftlog needs too."""
 LIMITS_RESULTS = 12
 """The first level at which a command whose result is too large to send fails, and is rolled back."""
 

@@ -508,7 +508,7 @@ class MachineCheck:
             return "other code has been deployed since that class ran here"
         if (code := check.era.code) is None:
             return ""
-        ignored = {RELEASE, *code.per_host}
+        ignored = {RELEASE, *code.per_host, *code.details.difference(environment_of(self._machine))}
         before = {name: value for name, value in code.environment or () if name not in ignored}
         now = {name: value for name, value in environment_of(self._machine).items() if name in before}
         return (

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from raftlog.core.deployment import FILE_PREFIX, RELEASE, Code
+from raftlog.core.deployment import FILE_PREFIX, RELEASE, Code, short_name
 from raftlog.core.ids import GroupId, Index
 from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.machine.code.dependencies import environment_of
@@ -59,7 +59,8 @@ class StoredCodes:
 
     def _on_host(self, code: Code, environment: Mapping[str, str]) -> Code:
         items = tuple(sorted({**environment, **self._release}.items()))
-        return replace(code, environment=items, per_host=self._per_host)
+        named = {name for name in environment if short_name(name) in self._per_host}
+        return replace(code, environment=items, per_host=tuple(sorted({*self._per_host, *named})))
 
     def is_accepted(self, code: Code) -> bool:
         return code.id in self._accepted or code.id_of_all_hosts in self._accepted

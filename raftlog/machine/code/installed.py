@@ -2,6 +2,9 @@
 
 Nothing is imported. A library is found by the file that an import would load: the distribution whose `RECORD` lists
 that file stands for the library. A module that no `RECORD` lists counts with the content of all of its files.
+
+The items that are named after a library must stay as release 0.6.0 computes them, because logs hold them. Whatever else
+counts is a *detail* (`raftlog.core.deployment.DETAIL_PREFIXES`), which only two environments that both have it compare.
 """
 
 import csv
@@ -10,9 +13,9 @@ import os
 import re
 import sys
 from base64 import urlsafe_b64encode
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import cached_property
+from functools import cache, cached_property
 from importlib import metadata
 from importlib.machinery import ModuleSpec
 from itertools import accumulate
@@ -21,6 +24,7 @@ from pathlib import Path
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from raftlog.core.deployment import BUILD_PREFIX, EXTRAS_PREFIX, VERSION_PREFIX
 from raftlog.machine.code.data_files import is_runtime_file
 from raftlog.machine.code.file_hashes import (
     READ_ERRORS,
@@ -31,7 +35,7 @@ from raftlog.machine.code.file_hashes import (
 )
 from raftlog.machine.code.sources import Source, is_foreign, is_part_of_python, locate
 
-REQUIRED_BY_RAFTLOG = (
+_ONLY_DETAILS = (
     *(
         "aiohttp",
         "click",
@@ -42,20 +46,32 @@ REQUIRED_BY_RAFTLOG = (
         "grpcio",
         "grpcio-health-checking",
     ),
-    *("grpcio-reflection", "h11", "ijson", "msgspec", "packaging", "prometheus-client", "protobuf"),
-    *("psutil", "rich", "sortedcontainers", "structlog", "uvloop", "xxhash", "zstandard"),
+    *("grpcio-reflection", "h11", "msgspec", "packaging", "prometheus-client", "protobuf"),
+    *("rich", "sortedcontainers", "structlog", "uvloop", "xxhash", "zstandard"),
 )
+"""The dependencies of release 0.6.0. These and their requirements have only details."""
+REQUIRED_BY_RAFTLOG = (*_ONLY_DETAILS, "ijson", "psutil")
 """The dependencies in `pyproject.toml`. A checkout or a zipapp has no metadata that would list them."""
 _OLDEST_PYTHON = {"python_version": "3.11", "python_full_version": "3.11.0"}
 _FUTURE_PYTHON = {"python_version": "3.99", "python_full_version": "3.99.0"}
 """Requirements are evaluated for fixed versions, so that an upgrade of Python adds and removes no library."""
+_EXTRA = re.compile(r"""([\w.-]+).*;.*\bextra *== *["']([\w.-]+)""")
+_FOR_DEVELOPERS = re.compile(r"(dev|develop|development|tests?|testing|docs?|lint|typing|mypy)(-.*)?")
+"""The extras with the tools of a library's own authors."""
+_INSTALLERS = "pip", "setuptools", "wheel"
+"""Some tools put these into every environment, so they are no sign of an extra."""
+_COMPILED = re.compile(r"\.(so(\.\d+)*|pyd|dylib|dll|a|o|c|cpp)$")
 _IMPORT = re.compile(r"^[ \t]*(?:from +(\w[\w.]*) +)?import +(\([^)]*|[\w., *]+)", re.MULTILINE)
 
 
 def libraries_of(sources: Sequence[Source]) -> dict[str, str]:
-    """Return the name of each library of these modules, with its version, the hash of its files, or both."""
+    """Return the name of each library of these modules, with its version, the hash of its files, or both.
+
+    Example: `{"lxml": "6.0.2", "the extras of lxml": "html5", "the build of lxml for cp315-…": "#9c0d…"}`.
+    """
     search = _Search({source.name for source in sources})
     search.add_imports(name for source in sources for name in source.imports)
+    search.add_details(sources)
     return search.found
 
 
@@ -67,6 +83,9 @@ class _Search:
         self._own = own
         self._specs: dict[str, ModuleSpec | None] = {}
         self._seen: set[str] = set()
+        self._imported: list[metadata.Distribution] = []
+        self._extras: dict[str, dict[str, bool]] = {}
+        self._is_installed = cache(lambda name: name not in _INSTALLERS and bool(_installed(name)))
         self._records: dict[Path, list[tuple[metadata.Distribution, str]]] = {}
 
     def add_imports(self, names: Iterable[str]) -> None:
@@ -84,6 +103,39 @@ class _Search:
                     self._add_module(module, spec)
                     break
 
+    def add_details(self, sources: Iterable[Source]) -> None:
+        """Add the details of all that the imported libraries and the application's own distribution may use."""
+        applications = {
+            _name_of(owner): owner
+            for source in sources
+            for owner in self._owners(Path(source.file), depth=source.name.count(".") + source.is_package)
+        }
+        roots = [*self._imported, *applications.values()]
+        for name, distribution in _with_requirements(roots, _FUTURE_PYTHON, self._extras_of).items():
+            if name in applications:
+                continue
+            if name not in self.found:
+                self.found[VERSION_PREFIX + name] = _headers(distribution, "Version")[0]
+            if name not in self.found or _is_published_binary(distribution):
+                self.found |= _build_of(distribution)
+            if extras := self._extras_of(distribution):
+                installed = (extra for extra, is_installed in extras.items() if is_installed)
+                self.found[EXTRAS_PREFIX + name] = ",".join(sorted(installed)) or "none"
+
+    def _extras_of(self, distribution: metadata.Distribution) -> dict[str, bool]:
+        """Return whether each extra of a distribution is installed. No installer records which were asked for."""
+        if (name := _name_of(distribution)) not in self._extras:
+            needed: dict[str, list[tuple[str, str]]] = {}
+            for text in _headers(distribution, "Requires-Dist"):
+                if found := _EXTRA.match(text):
+                    needed.setdefault(canonicalize_name(found[2]), []).append((found[1], text))
+            self._extras[name] = {
+                extra: all(self._is_installed(each) or not _applies(text, extra) for each, text in texts)
+                for extra, texts in needed.items()
+                if not _FOR_DEVELOPERS.fullmatch(extra)
+            }
+        return self._extras[name]
+
     def _add_module(self, name: str, spec: ModuleSpec) -> None:
         if name in self._seen or is_part_of_python(str(spec.origin)):
             return
@@ -91,6 +143,7 @@ class _Search:
         file, folders = Path(str(spec.origin)), spec.submodule_search_locations
         is_own = name.rpartition(".")[0] in self._own  # such as an extension module in the class's package
         owners = [] if is_own else self._owners(file, depth=name.count(".") + (folders is not None))
+        self._imported += owners
         for owner, distribution in _with_requirements(owners, _FUTURE_PYTHON).items():
             if owner not in self.found and owner not in self._excluded:
                 self.found[owner] = _identify(distribution)
@@ -122,9 +175,9 @@ class _Search:
 
     @cached_property
     def _excluded(self) -> set[str]:
-        """The distributions that are upgraded with raftlog, node by node."""
-        required = [each for name in REQUIRED_BY_RAFTLOG for each in _installed(name)]
-        return {*REQUIRED_BY_RAFTLOG, *_with_requirements(required, _OLDEST_PYTHON)}
+        """The distributions that have only details."""
+        required = [each for name in _ONLY_DETAILS for each in _installed(name)]
+        return {*_ONLY_DETAILS, *_with_requirements(required, _OLDEST_PYTHON)}
 
 
 def _find_editable(name: str) -> ModuleSpec | None:
@@ -134,21 +187,33 @@ def _find_editable(name: str) -> ModuleSpec | None:
 
 
 def _with_requirements(
-    roots: Iterable[metadata.Distribution], python: dict[str, str]
+    roots: Iterable[metadata.Distribution],
+    python: dict[str, str],
+    extras_of: Callable[[metadata.Distribution], Mapping[str, bool]] = lambda distribution: {},
 ) -> dict[str, metadata.Distribution]:
-    """Return some distributions by name, and the installed distributions that they require, except raftlog."""
+    """Return some distributions by name, and the installed distributions that they require, except raftlog.
+
+    An extra is followed if a requirement names it, or if `extras_of` says that it is installed.
+    """
     found: dict[str, metadata.Distribution] = {}
     waiting, seen = [(root, "") for root in roots], set[tuple[str, str]]()
     while waiting:
         distribution, extra = waiting.pop()
-        name = canonicalize_name(_headers(distribution, "Name")[0])
+        name = _name_of(distribution)
         if (name, extra) in seen or name == "raftlog":
             continue
         seen.add((name, extra))
         found.setdefault(name, distribution)
+        if not extra:
+            waiting += [
+                (distribution, each) for each, is_there in extras_of(distribution).items() if is_there
+            ]
         for text in _headers(distribution, "Requires-Dist"):
             if not extra and "extra ==" in text and " or " not in text:  # most are, and parsing is slow
                 continue
+            if extra and (named := _EXTRA.match(text)) and " or " not in text:
+                if canonicalize_name(named[2]) != canonicalize_name(extra):
+                    continue
             with suppress(ValueError):
                 needed = Requirement(text)
                 if needed.marker is None or needed.marker.evaluate({**python, "extra": extra}):
@@ -157,19 +222,47 @@ def _with_requirements(
     return found
 
 
+def _applies(requirement: str, extra: str) -> bool:
+    """Return whether an extra has a requirement on this platform."""
+    if " and " not in requirement:  # parsing is slow
+        return True
+    with suppress(ValueError):
+        marker = Requirement(requirement).marker
+        return marker is None or marker.evaluate({**_FUTURE_PYTHON, "extra": extra})
+    return False
+
+
 def _identify(distribution: metadata.Distribution) -> str:
     """Return a distribution's version, followed by a hash of its files unless those depend on the platform."""
     version = _headers(distribution, "Version")[0]
-    # The files of a compiled wheel differ between Pythons and processors, and an index never reuses a version.
-    is_published_binary = "Root-Is-Purelib: false" in _read(distribution, "WHEEL") and not _read(
-        distribution, "direct_url.json"
-    )
+    # The files of a compiled wheel differ between Pythons and processors, so only `_build_of` covers them.
+    is_published_binary = _is_published_binary(distribution)
     lines = [
         f"{path} {actual}"
         for path, recorded, actual in _file_hashes(distribution)
         if not is_published_binary or (path.endswith(".py") and actual != recorded)
     ]
     return f"{version} {hash_of_lines(lines)}" if lines else version
+
+
+def _is_published_binary(distribution: metadata.Distribution) -> bool:
+    is_compiled = "Root-Is-Purelib: false" in _read(distribution, "WHEEL")
+    return is_compiled and not _read(distribution, "direct_url.json")
+
+
+def _build_of(distribution: metadata.Distribution) -> dict[str, str]:
+    """Return the detail with the hash of a wheel's files. Its name has the wheel's tag: a Python and a platform."""
+    tag = min(re.findall(r"^Tag: *(\S+)", _read(distribution, "WHEEL"), re.MULTILINE), default="")
+    # Any other wheel may have been compiled on its host, and no two compilations give the same bytes.
+    is_built_once = "manylinux" in tag or "musllinux" in tag
+    lines = [
+        f"{path} {recorded if recorded and _COMPILED.search(path) else actual}"  # an image may strip binaries
+        for path, recorded, actual in _file_hashes(distribution)
+        if (is_built_once or not _COMPILED.search(path))
+        and not path.startswith(("etc/", "include/", "share/"))  # installers put these in different places
+    ]
+    name = f"{BUILD_PREFIX}{_name_of(distribution)} for {tag}"
+    return {name: hash_of_lines(lines)} if tag and lines else {}
 
 
 def _file_hashes(distribution: metadata.Distribution) -> Iterator[tuple[str, str, str]]:
@@ -201,6 +294,10 @@ def _file_hashes(distribution: metadata.Distribution) -> Iterator[tuple[str, str
 def _installed(name: str) -> list[metadata.Distribution]:
     """Return the distribution of this name that comes first on the path, if there is one."""
     return list(metadata.distributions(name=name))[:1]
+
+
+def _name_of(distribution: metadata.Distribution) -> str:
+    return canonicalize_name(_headers(distribution, "Name")[0])
 
 
 def _headers(distribution: metadata.Distribution, name: str) -> list[str]:

@@ -49,7 +49,9 @@ def with_admitted_hosts(in_force: Code, reports: Reports) -> Code:
 def named_anew(in_force: Code | None, codes: Mapping[NodeId, Code], leader: NodeId) -> Code:
     """Return the code that members run already, with the parts that differ. They have one logic and one release."""
     kept = () if in_force is None else set(in_force.per_host) - _equal_libraries(codes.values())
-    return common_code([codes[leader], *codes.values()], kept)
+    # A build that some members lack must not count: its rebuild would leave a minority that stands by for ever.
+    partial = {name for code in codes.values() for name in codes[leader].details - code.details}
+    return common_code([codes[leader].without(partial), *codes.values()], kept)
 
 
 def is_same_release(first: Code, second: Code) -> bool:
@@ -79,6 +81,8 @@ def _differs_by_host(report: CodeReport, code: Code, in_force: Code) -> bool:
     differing = report.code.differences(code) - set(in_force.per_host)
     if in_force.environment is None:  # the hosts of an earlier release may always have differed
         differing -= report.code.differing_environment(code)
+    if not in_force.details:  # likewise
+        differing -= code.details
     if report.may_differ:
         differing -= report.code.differing_modules(code)
     return report.is_founder or differing <= set(report.code.per_host)

@@ -24,6 +24,7 @@ from raftlog.core.deployment import (
 from raftlog.core.entry import Entry, EntryKind
 from raftlog.core.ids import META_GROUP, Index, Micros, NodeId, Term
 from raftlog.core.persistent_state import Recovered
+from raftlog.core.versions import NAMES_DETAILS
 from raftlog.machine.applying.faults import OtherCode
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.call_history import call_history
@@ -38,7 +39,7 @@ from raftlog.node.results.expected_results import describe_changes
 from raftlog.node.state.replica_state import ReplicaState
 from raftlog.node.state.standing import Standing
 from raftlog.node.table_space import TableSpace
-from raftlog.past.levels import RELEASE_0_5
+from raftlog.past.levels import RELEASE_0_5, RELEASE_0_6
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.peer.connection_log import OnEvent
 
@@ -129,9 +130,10 @@ class Deployer:
         A new shard has the feature level of its parent's seal, but the deployment of a later switch.
         """
         code, deployment = self._applier.gate.code, self.deployment
+        level = self._state.membership.versions.level
         if deployment is not None and deployment.code.environment is not None:
-            return code
-        return code.at_level(self._state.membership.versions.level)
+            level = max(level, NAMES_DETAILS if deployment.code.details else RELEASE_0_6)
+        return code.at_level(level)
 
     def _switch_to(self, code: Code, crossing: Crossing | None) -> bytes:
         """Return the payload of a switch to a code that the node's own class may run."""
@@ -608,7 +610,8 @@ class Deployer:
         state, deployment, now = self._state, self.deployment, self._context.clock.monotonic()
         if not self._applier.gate.code.id:
             return False
-        occasion = state.term, self._raft.leader, deployment and deployment.since, is_usable
+        level = state.membership.versions.level
+        occasion = state.term, self._raft.leader, deployment and deployment.since, level, is_usable
         if occasion != self._introduction[0]:
             self._introduction = occasion, now + _LIFETIME_TIMEOUTS * state.settings.election_timeout
         is_awaited = self._lacks_environment or state.membership.joint

@@ -7,7 +7,6 @@ from typing import Final
 import msgspec
 
 from raftlog.core.deployment import (
-    FILE_PREFIX,
     RELEASE,
     Code,
     CodeReport,
@@ -16,6 +15,7 @@ from raftlog.core.deployment import (
     Marked,
     Stage,
     format_names,
+    short_name,
 )
 from raftlog.core.ids import Index, Micros, NodeId
 from raftlog.core.ready import Proposed, TransferBegun
@@ -167,7 +167,8 @@ class Switching:
     ) -> str:
         """Name the code that the members run, if the log says less about it. Return what this waits for.
 
-        The log of an earlier release names no code, or no environment. Any log may excuse a library that is now equal.
+        The log of an earlier release names no code, no environment or no details. Any log may excuse a library that is
+        now equal, or name other builds than those that all members have.
         """
         state = self._state
         if (own := codes.get(state.node)) is None or state.is_behind_gate:
@@ -181,9 +182,15 @@ class Switching:
                 is_late and state.membership.quorum.agrees(codes.__contains__)
             ):
                 self.append_switch(named_anew(in_force, codes, state.node), now)
-        elif in_force.per_host and members <= codes.keys():
-            if {*(code := named_anew(in_force, codes, state.node)).per_host} < {*in_force.per_host}:
-                self.append_switch(code, now)
+        elif members <= codes.keys():
+            details = [each.details for each in codes.values()]
+            # An introduction from before the feature level rose has no details.
+            has_other_details = all(details) and set.intersection(*details) != in_force.details
+            if has_other_details or in_force.per_host:
+                code = named_anew(in_force, codes, state.node)
+                is_current = all(each.may_run(in_force) for each in codes.values())
+                if is_current and (has_other_details or {*code.per_host} < {*in_force.per_host}):
+                    self.append_switch(code, now)
         return ""
 
     # -- crossings
@@ -481,7 +488,7 @@ class Switching:
         if rivals:
             wait += f": {self._describe_differences(candidate.code, rivals)}"
         if differing and RELEASE not in differing:
-            names = ",".join(sorted(name.removeprefix(FILE_PREFIX) for name in differing))
+            names = ",".join(sorted({short_name(name) for name in differing}))
             wait += f"; if that belongs to the hosts, start {self._names(offered)} with --per-host {names}"
         return wait
 

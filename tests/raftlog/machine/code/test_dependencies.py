@@ -13,6 +13,7 @@ import pytest
 from packaging.requirements import Requirement
 
 import raftlog
+from raftlog.core.deployment import DETAIL_PREFIXES
 from raftlog.machine.code.dependencies import environment_of
 from raftlog.machine.code.installed import REQUIRED_BY_RAFTLOG
 from statemachines.kv import KeyValue
@@ -27,7 +28,10 @@ HERE = Path(__file__).resolve().parent
 
 @pytest.fixture
 def environment(tmp_path):
-    """Return a function that installs a release on a new host. The `code` is in a function that never runs."""
+    """Return a function that installs a release on a new host. The `code` is in a function that never runs.
+
+    The function omits the details, which `test_installed.py` covers.
+    """
     hosts = count()
 
     def of(
@@ -38,7 +42,8 @@ def environment(tmp_path):
         )
         package = {module.replace("machine", "__init__"): ""} if "machine" in module else {}
         with running_in(install(tmp_path / f"host{next(hosts)}", {module: text, **package, **files})):
-            return environment_of(importlib.import_module("shop.machine" if package else "shop").Shop)
+            found = environment_of(importlib.import_module("shop.machine" if package else "shop").Shop)
+        return {name: value for name, value in found.items() if not name.startswith(DETAIL_PREFIXES)}
 
     return of
 
@@ -59,7 +64,7 @@ def test_the_excluded_libraries_are_those_of_the_project():
     assert sorted(REQUIRED_BY_RAFTLOG) == sorted(Requirement(each).name for each in project["dependencies"])
 
 
-def test_python_and_raftlog_and_their_dependencies_do_not_count(environment):
+def test_python_and_raftlog_and_their_dependencies_have_no_item_of_their_own(environment):
     assert (
         environment("import msgspec, grpc, google.protobuf, yarl, statemachines.kv, decimal, test, gone", {})
         == {}

@@ -81,3 +81,18 @@ def test_a_code_has_its_former_identity_until_the_log_names_environments():
     assert code.at_level(RELEASE_0_6 - 1) == former
     assert [code.may_run(each) for each in (former, replace(former, environment=()))] == [True, False]
     assert named_anew(former, {1: code}, 1) == replace(code, former=None)
+
+
+def test_details_may_differ_until_the_log_names_some():
+    shared = "the version of msgspec"
+    reports = reports_of([code_named("New", {shared: n}) for n in "123"])
+    chosen = choose_code(code_named("Old", {}), reports, QUORUM)
+    assert (len(chosen.voters), chosen.code.per_host) == (3, (shared,))
+    assert len(choose_code(code_named("Old", {shared: "0"}), reports, QUORUM).voters) == 1
+
+
+def test_two_hosts_may_differ_in_a_build_that_the_leader_lacks():
+    x86, arm = "the build of money for x86", "the build of money for arm"
+    codes = [code_named("Old", items) for items in ({x86: "1"}, {arm: "1"}, {arm: "2"})]
+    named = named_anew(None, dict(enumerate(codes, 1)), 1)
+    assert (named.details, named.per_host) == (set(), (arm,))

@@ -522,6 +522,47 @@ async def form(cluster, level=LEVEL):
     return world
 
 
+SHARED, X86, ARM = "the version of msgspec", "the build of money for x86", "the build of money for arm"
+
+
+async def wait_for_details(world, details, per_host=()) -> None:
+    def are_named() -> bool:
+        codes = (deployer_of(host).deployment.code for host in world.hosts)
+        return all((code.details, code.per_host) == (details, per_host) for code in codes)
+
+    await until(are_named, 30)
+
+
+@shop_test(level=RELEASE_0_6, first_level=RELEASE_0_6)
+async def test_an_upgrade_of_raftlog_names_the_details_without_a_deployment(world):
+    await place(world, 1)
+    world.level = LEVEL
+    for host in world.hosts:
+        assert not deployer_of(host).deployment.code.details
+        await deploy(host, 1, **{SHARED: host.name, X86: "1"})
+        assert deployer_of(host).is_in_force
+    await wait_for_details(world, {SHARED, X86}, per_host=(SHARED,))
+    assert not [line for line in world.log if "stands by" in line], "\n".join(world.log)
+    for id, host in enumerate(world.hosts, 2):
+        await deploy(host, 2, **{SHARED: host.name, X86: "2"})
+        assert await place(world, id) == (1 if id == 2 else 2)
+    assert await totals(world) == {1: 1, 2: 1, 3: 2, 4: 2}
+
+
+@shop_test()
+async def test_a_build_is_named_while_all_members_have_its_platform(world):
+    await place(world, 1)
+    for host in world.hosts:
+        await deploy(host, 1, **{SHARED: "1", X86: "1"})
+    await wait_for_details(world, {SHARED, X86})
+    for host in world.hosts:
+        await deploy(host, 1, **{SHARED: "1", ARM: "2"})
+        await wait_for_details(world, {SHARED, ARM} if host is world.hosts[-1] else {SHARED})
+    assert not [line for line in world.log if "stands by" in line], "\n".join(world.log)
+    await leader_of(world).crash()
+    assert await place(world, 2) == 1
+
+
 @pytest.mark.parametrize("level", [RELEASE_0_6 - 1, LEVEL])
 @shop_test(nodes=1)
 async def test_hosts_that_differ_for_good_fail_over_with_a_warning_until_they_are_equal(unused, level):
