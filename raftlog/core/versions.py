@@ -49,6 +49,8 @@ GUARDS_SQL_ROWS = 12
 """The first level at which `or replace` and drops run no foreign key actions that a program has not asked for."""
 COMPARES_LAYOUTS = 12
 """The first level at which no remembered result or pending timer reaches a class that has replaced a field of it."""
+NAMES_DETAILS = 12
+"""A switch also names the extras and builds of its libraries, and the libraries that raftlog needs too."""
 LIMITS_RESULTS = 12
 """The first level at which a command whose result is too large to send fails, and is rolled back."""
 REPAIRS_FIELDS = 12
