@@ -51,6 +51,7 @@ def test_nothing_is_lost_while_the_store_fails_and_its_damage_is_named(tmp_path,
                 )
                 relay.fault = ""
                 wait_until(lambda: status()["lag_seconds"] < 2.5 and not status()["trouble"], interval=0.2)
+            wait_until(lambda: open_store(PLACE).names("groups/0/parts/"), interval=0.2)
         succeed("archive", *cluster.addresses, "--to", PLACE, "--encrypt-to", public, "--once")
         for value, moment in moments.items():
             assert succeed("at", moment, "--in", PLACE, "--key", key, "kv", "get", "k") == value
