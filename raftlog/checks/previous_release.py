@@ -94,7 +94,7 @@ class _Release(MetaPathFinder):
 
 
 class _Loader(SourceFileLoader):
-    """Runs a file with other builtins. Cached bytecode is never used: it may pass for that of a replaced file."""
+    """Loads a module of the previous release with its own builtins, and ignores bytecode, which may be stale."""
 
     def __init__(self, name: str, path: str, own_builtins: dict[str, object]) -> None:
         super().__init__(name, path)

@@ -748,7 +748,7 @@ RETIRED_METHODS = {
 """The methods that raftlog no longer calls, each with its successor in `protocols`."""
 
 stored_class_adapters: dict[str, Callable[[type], None]] = {}
-"""For each module that was loaded from stored sources, what adapts its classes with `RETIRED_METHODS`."""
+"""By the name of a module from stored sources, the function that maps its classes' retired methods to successors."""
 
 
 def _check_retired_methods(cls: type) -> None:

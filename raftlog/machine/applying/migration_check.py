@@ -20,9 +20,9 @@ class _Names(NamedTuple):
     """The names in the code of `migrate`, and of the methods that it names."""
 
     assigned: set[str]
-    """Those assigned as `self.name`. No state shows that if the value stays the same, as in `self.count = 0`."""
+    """The attributes assigned as `self.name`. The state does not show an assignment that keeps the value."""
     read: set[str]
-    """Those read as `old.name`, where `old` is the first parameter of `migrate`, or a parameter of such a method."""
+    """The attributes read as `old.name`, where `old` is the first parameter of `migrate` or any of a helper."""
     mentioned: set[object]
     """All names and constants."""
 

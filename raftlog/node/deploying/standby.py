@@ -56,7 +56,7 @@ _MIN_RECHECK_PAUSE: Final[Micros] = 2_000_000
 _MAX_RECHECK_PAUSE: Final[Micros] = 16_000_000
 """The pause before a rejected class tries a later state doubles between these bounds."""
 _RECHECK_FACTOR: Final = 10
-"""That pause also lasts this many times as long as the failed attempt, which may have read a large state."""
+"""The min pause before a rejected class tries again, in multiples of the failed attempt's duration."""
 _UNPROVED: Final = "it runs in another environment here, and no digest of the state confirms its replay"
 _SEARCH_BYTES: Final = 1 << 20
 _STORAGE_ERRORS: Final = DiskError, LogDamaged, CompactedLog, LocalFailure, OSError
