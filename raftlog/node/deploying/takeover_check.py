@@ -36,7 +36,8 @@ class TakeoverCheck:
         self._context = replica.context
         self._applier = replica.applier
         self._takeover = Takeover(replica.applier, accepts_loss=accepts_loss, approved=approved)
-        weakref.finalize(self, self._takeover.forget)  # it has reference cycles, and keeps files
+        # The takeover has reference cycles, and keeps files. A strong reference could lead back here, and leak the node.
+        weakref.finalize(self, _forget, weakref.ref(self._takeover))
         self.converted: tuple[str, float] | None = None
         """The table that is being converted, and the share of its rows that is done."""
 
@@ -89,3 +90,8 @@ class TakeoverCheck:
             self._context.wal.snapshots.stream(old), lambda pieces: keep(taken.old_attributes(pieces))
         )
         return f"the new code drops {', '.join(taken.dropped)}; the attributes as they were are in {place}"
+
+
+def _forget(reference: weakref.ref[Takeover]) -> None:
+    if (takeover := reference()) is not None:
+        takeover.forget()

@@ -1,7 +1,9 @@
 """Releases change libraries and settings along with the code, and every acknowledged result stays true."""
 
 import asyncio
+import gc
 import re
+import weakref
 from contextlib import suppress
 from contextvars import ContextVar
 from datetime import timedelta
@@ -1050,3 +1052,16 @@ async def test_an_archive_gets_no_digest_of_a_standbys_replay(world):
         return (await ArchiveService(lambda group: node, host.archives, None).read_log(request)).digest
 
     assert (bool(await digest_from(leader)), await digest_from(canary)) == (True, 0)
+
+
+def test_a_stopped_standby_is_freed():
+    async def scenario(world):
+        await place(world, 1)
+        await deploy(host := world.hosts[0], 1, money="2")
+        assert deployer_of(host).standby
+        nodes.append(weakref.ref(host.node))
+
+    nodes = []
+    _run_shop(scenario)
+    gc.collect()
+    assert nodes[0]() is None
