@@ -1,6 +1,7 @@
 """Settings for all tests: hypothesis profiles, event loops, the limit on virtual time, and options."""
 
 import asyncio
+import ctypes
 import gc
 import inspect
 import os
@@ -90,7 +91,7 @@ def pytest_collection():
         gc.enable()
 
 
-_COLLECTION_SECONDS, _COLLECTION_BYTES = 120, 512 << 20
+_COLLECTION_SECONDS, _COLLECTION_BYTES = 120, 256 << 20
 """The processor time, or the growth of memory, after which a full garbage collection is due."""
 _collection_due = 0.0, 0
 
@@ -109,6 +110,9 @@ def _collect_garbage() -> None:
     if time.process_time() > seconds or resident_bytes() > size:
         gc.unfreeze()
         gc.collect()
+        # glibc keeps freed memory, which would raise the next threshold each time, and slow down every fork.
+        with suppress(AttributeError):
+            ctypes.CDLL(None).malloc_trim(0)
         _collection_due = time.process_time() + _COLLECTION_SECONDS, resident_bytes() + _COLLECTION_BYTES
     gc.collect(1)
     gc.freeze()  # again for each test, because a simulation ends by unfreezing

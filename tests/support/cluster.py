@@ -21,6 +21,8 @@ from functools import partial
 from random import Random
 from typing import Any
 
+import msgspec
+
 from raftlog.admin import Operator
 from raftlog.client import Client
 from raftlog.core.entry import Command, CommandId
@@ -59,6 +61,8 @@ from tests.support.tally import Tally
 CLUSTER = ClusterId(77)
 SEGMENT = 64 << 10
 """The size of a log segment in bytes; small, so that tests fill several segments."""
+EVENT_BYTES = 4 << 20
+"""The events that a group keeps; small, because a simulated disk has each preallocated file in memory twice."""
 
 TIMEOUT = 20.0
 """The timeout of this module's waits, in virtual seconds."""
@@ -103,6 +107,8 @@ class SimulatedCluster:
         self.network = SimNetwork(Random(self.random.getrandbits(64)), loop, weather)
         self.settings = settings or Settings()
         self.retention = retention or Retention()
+        if self.retention.event_bytes == Retention().event_bytes:
+            self.retention = msgspec.structs.replace(self.retention, event_bytes=EVENT_BYTES)
         self.machine = machine
         self.snapshot_builder = snapshot_builder
         self.groups = groups
