@@ -157,7 +157,7 @@ class Context:
         self._check_timer_key: Callable[[bytes], None] | None = None
         """Raises TypeError if a timer's call belongs to another shard. Set whenever `_shard` is."""
         self._is_timer_held: Callable[[str], bool] | None = None
-        """Returns whether a named timer is from a backup, and waits for an operator. None outside a replica."""
+        """Returns whether a named timer is held, and waits for an operator. None outside a replica."""
         self._secret = b""
         """The random bytes that a leader has logged last, from which the sandbox derives its random values."""
         self._requires_secret = False

@@ -1086,10 +1086,10 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
             raise ConflictingExpiry(put.key)
         if put.lease is not None:
             self.__require_lease(put.lease)
-            # One timer ends all keys of a lease, but the backup's keys must wait and the new key must expire.
+            # One timer ends all keys of a lease, but the held keys must wait and the new key must expire.
             if context._is_timer_held and context._is_timer_held(f"{_LEASE_TIMER} {put.lease}"):
                 raise Unsupported(
-                    f"lease {put.lease} is from a backup and is not running, so {put.key!r} would not expire: "
+                    f"lease {put.lease} is held since a restore or an upgrade, so {put.key!r} would not expire: "
                     "use a new lease, renew this lease, or run `raftlog timers resume`"
                 )
         elif put.session and not context.has_own_session:

@@ -8,7 +8,7 @@ import heapq
 from bisect import bisect_right
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from itertools import chain, islice, takewhile
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, Final, TypeAlias, get_args
 
 import msgspec
 from sortedcontainers import SortedList
@@ -79,6 +79,13 @@ class Timers(Machine):
         """The timers from before an upgrade whose calls have failed. They wait for `resume` too."""
         self._waiting = _TimerQueue()
         """The due timers whose changes did not fit on the disks."""
+        self._queues: dict[type[_Chunk], _TimerQueue] = {
+            _Chunk: self._running,
+            _HeldChunk: self._held,
+            _WaitingChunk: self._waiting,
+            _FailedChunk: self._failed,
+        }
+        """The queues by the type of their chunks, in the order of a snapshot."""
         self._numbers = 0
         self._fired: Timer | None = None
         self._counters_before_fire = 0, 0
@@ -116,8 +123,9 @@ class Timers(Machine):
     def resume(self, context: Context) -> int:
         """Let the held timers run. Returns how many timers are pending."""
         if self._held or self._failed:
-            self._running = _TimerQueue([*self._running, *self._held, *self._failed])
-            self._held, self._failed = _TimerQueue(), _TimerQueue()
+            self._running.replace([*self._running, *self._held, *self._failed])
+            self._held.replace(())
+            self._failed.replace(())
         if self._by_key:
             self.since = context.index
         return len(self._by_key)
@@ -132,7 +140,7 @@ class Timers(Machine):
                 timer.key if isinstance(timer.key, str) else None,
                 self.log_time_of(timer),
                 method_name_in(timer.call),
-                timer in self._held or timer in self._failed,
+                self._awaits_resume(timer),
             )
             for timer in islice(self.in_order(), limit)
         ]
@@ -164,11 +172,14 @@ class Timers(Machine):
         return None if timer is None else timer.call
 
     def is_held(self, name: str) -> bool:
-        """Return whether the timer with this name is from a backup, and waits for `resume`."""
-        if not self._held:
+        """Return whether the timer with this name waits for `resume`, like `PendingTimer.is_held`."""
+        if not (self._held or self._failed):
             return False
         timer = self._by_key.get(stored_name(name))
-        return timer is not None and timer in self._held
+        return timer is not None and self._awaits_resume(timer)
+
+    def _awaits_resume(self, timer: Timer) -> bool:
+        return timer in self._held or timer in self._failed
 
     @property
     def held_count(self) -> int:
@@ -226,9 +237,11 @@ class Timers(Machine):
 
     def hold(self, index: Index, exempt: Container[TimerKey]) -> None:
         """Set the pending timers aside until `resume`, because they may have run in the cluster of their backup."""
-        timers, self._waiting, self._failed = list(self._by_key.values()), _TimerQueue(), _TimerQueue()
-        self._running = _TimerQueue(timer for timer in timers if timer.key in exempt)
-        self._held = _TimerQueue(timer for timer in timers if timer.key not in exempt)
+        for queue in self._queues.values():
+            queue.replace(())
+        timers = self._by_key.values()
+        self._running.replace(timer for timer in timers if timer.key in exempt)
+        self._held.replace(timer for timer in timers if timer.key not in exempt)
         self.since = index if timers else 0
 
     def log_time_of(self, timer: Timer) -> Micros:
@@ -237,7 +250,7 @@ class Timers(Machine):
 
     def in_order(self) -> Iterator[Timer]:
         """Iterate over all timers in order of due time."""
-        return self._merge(*self._running.lists, *self._held.lists, *self._failed.lists, *self._waiting.lists)
+        return self._merge(*(timers for queue in self._queues.values() for timers in queue.lists))
 
     def running_in_order(self) -> Iterator[Timer]:
         """Iterate over the timers that are neither held nor waiting for space, in order of due time."""
@@ -277,10 +290,8 @@ class Timers(Machine):
 
     def keep(self, owns_call: Callable[[bytes], bool]) -> None:
         """Remove the timers that belong to other children of a split."""
-        self._running = _TimerQueue(timer for timer in self._running if owns_call(timer.call))
-        self._held = _TimerQueue(timer for timer in self._held if owns_call(timer.call))
-        self._waiting = _TimerQueue(timer for timer in self._waiting if owns_call(timer.call))
-        self._failed = _TimerQueue(timer for timer in self._failed if owns_call(timer.call))
+        for queue in self._queues.values():
+            queue.replace(timer for timer in queue if owns_call(timer.call))
         self._by_key = {timer.key: timer for queue in self._queues.values() for timer in queue}
         if not self._by_key:
             self.since = self._numbers = 0
@@ -292,24 +303,10 @@ class Timers(Machine):
 
     def _remove(self, key: TimerKey) -> None:
         timer = self._by_key.pop(key)
-        for queue in self._held, self._waiting, self._failed:
-            if timer in queue:
-                queue.remove(timer)
-                break
-        else:
-            self._running.remove(timer)
+        for queue in self._queues.values():
+            queue.discard(timer)
         if not self._by_key:
             self.since = self._numbers = 0
-
-    @property
-    def _queues(self) -> dict[type[_Chunk], _TimerQueue]:
-        """The queues by the type of their chunks, in the order of a snapshot."""
-        return {
-            _Chunk: self._running,
-            _HeldChunk: self._held,
-            _WaitingChunk: self._waiting,
-            _FailedChunk: self._failed,
-        }
 
     def capture(self) -> object:
         """Return a view of all timers. Only references are copied, at about 20 ms per million timers."""
@@ -338,7 +335,11 @@ class Timers(Machine):
 class _TimerQueue:
     """Timers in order of due time, in one list for each of the two clocks, which drift apart."""
 
-    def __init__(self, timers: Iterable[Timer] = ()) -> None:
+    def __init__(self) -> None:
+        self.replace(())
+
+    def replace(self, timers: Iterable[Timer]) -> None:
+        """Hold exactly these timers, which may come from an iteration over this queue."""
         timers = list(timers)
         self.lists: tuple[SortedList[Timer], SortedList[Timer]] = (
             SortedList(timer for timer in timers if not timer.trusts_clock),
@@ -358,8 +359,8 @@ class _TimerQueue:
     def add(self, timer: Timer) -> None:
         self.lists[timer.trusts_clock].add(timer)
 
-    def remove(self, timer: Timer) -> None:
-        self.lists[timer.trusts_clock].remove(timer)
+    def discard(self, timer: Timer) -> None:
+        self.lists[timer.trusts_clock].discard(timer)
 
 
 class _Chunk(msgspec.Struct, frozen=True, array_like=True, tag="timers"):
@@ -382,10 +383,10 @@ class _FailedChunk(_Chunk, frozen=True, tag="failed timers"):
     """Timers in a snapshot that have failed. Only a state at `HOLDS_FAILED_TIMERS` or above has any."""
 
 
-_decode_chunk = msgspec.msgpack.Decoder(_Chunk | _HeldChunk | _WaitingChunk | _FailedChunk).decode
+_AnyChunk: TypeAlias = _Chunk | _HeldChunk | _WaitingChunk | _FailedChunk
+_decode_chunk = msgspec.msgpack.Decoder(_AnyChunk).decode
 _CHUNK_PREFIXES: Final = tuple(
-    b"\x94" + msgspec.msgpack.encode(tag)
-    for tag in ("timers", "held timers", "waiting timers", "failed timers")
+    b"\x94" + msgspec.msgpack.encode(chunk.__struct_config__.tag) for chunk in get_args(_AnyChunk)
 )
 """The prefixes of timer chunks: an array of four that starts with the tag. A session's chunk starts with a number."""
 

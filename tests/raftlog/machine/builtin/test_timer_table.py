@@ -35,8 +35,9 @@ from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.builtin.timer_table import TICK, Timers, command_to_fire
 from raftlog.machine.state_machine import SESSIONS, TIMERS
 from raftlog.past.levels import RELEASE_0_2
+from statemachines.kv import KeyValue, Put
 from tests.raftlog.machine.timer_machines import Alarms, Ticker
-from tests.support.logs import Log, Replica, feed, open_session, sessionless
+from tests.support.logs import Log, Replica, feed, open_session, sessionless, value_of
 
 SECOND = 1_000_000
 DAY = 86_400 * SECOND
@@ -367,6 +368,21 @@ def test_a_series_of_timers_from_a_lower_level_is_held_when_a_new_rule_fails_it(
         run(3)
         assert applier.timers.failed_count == (not is_corrected)
     assert replica.state.ticks == ticks + 3
+
+
+class Unremovable(KeyValue):
+    def _remove(self, context: Context, key: str) -> None:
+        raise TypeError("as a new rule would")
+
+
+def test_a_lease_whose_timer_has_failed_takes_no_key_that_would_never_expire() -> None:
+    replica = Replica(Unremovable, level=HOLDS_FAILED_TIMERS - 1)
+    lease = value_of(replica.call(KeyValue.grant_lease, timedelta(seconds=1)))
+    assert replica.call(KeyValue.put_many, [Put("old", b"", lease=lease)]).kind is Kind.OK
+    replica.applier.apply(replica.log.rise())
+    replica.pass_time(2 * SECOND)
+    assert replica.applier.timers.failed_count == 1
+    assert b"would not expire" in replica.call(KeyValue.put_many, [Put("new", b"", lease=lease)]).body
 
 
 @pytest.mark.parametrize("level", [HOLDS_FAILED_TIMERS - 1, HOLDS_FAILED_TIMERS])
