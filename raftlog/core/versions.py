@@ -39,6 +39,8 @@ HOLDS_RESTORED_TIMERS = 12
 """The first level at which only the timers of a restored backup wait for the operator, and later timers run."""
 HOLDS_FAILED_TIMERS = 12
 """The first level at which a timer from a lower level is held if its command fails, as a new rule may be the cause."""
+SEPARATES_TIMER_NAMES = 12
+"""The first level at which a command fails if one base class replaces or cancels the timer of an unrelated base."""
 KEEPS_DATES = 12
 """The first level at which time without a leader does not delay a timer for a date, by default."""
 TIMERS_WAIT_FOR_SPACE = 12

@@ -15,7 +15,7 @@ from uuid import UUID
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC, KEEPS_DATES, KEEPS_VALUES, LEVEL, REQUIRES_UNITS
+from raftlog.core.versions import COMMANDS_ARE_ATOMIC, KEEPS_DATES, KEEPS_VALUES, LEVEL, REQUIRES_UNITS, SEPARATES_TIMER_NAMES
 from raftlog.machine.event import MAX_BYTES_PER_COMMAND, AnyEvent, EventBuffer, check_events
 from raftlog.machine.result import Result
 from raftlog.machine.saving.attributes import ClassState
@@ -77,6 +77,7 @@ class Context:
         "_atomic_machine",
         "_bind",
         "_check_timer_key",
+        "_check_timer_name",
         "_durations",
         "_is_timer_held",
         "_outlet",
@@ -156,6 +157,8 @@ class Context:
         """The shard whose keys the command may store. None without shards, and below `CHECKS_SHARD_KEYS`."""
         self._check_timer_key: Callable[[bytes], None] | None = None
         """Raises TypeError if a timer's call belongs to another shard. Set whenever `_shard` is."""
+        self._check_timer_name: Callable[[TimerChange, Sequence[TimerChange]], None] | None = None
+        """Raises TypeError if a change concerns an unrelated base's timer. Set in a replica of a combined class."""
         self._is_timer_held: Callable[[str], bool] | None = None
         """Returns whether a named timer is held, and waits for an operator. None outside a replica."""
         self._secret = b""
@@ -333,8 +336,8 @@ class Context:
           an hour or until the node restarts, and fails a simulation.
 
         Raises:
-            TypeError: `method` is not a command, the arguments do not match it, the delay has no unit, or the call's
-                key belongs to another shard.
+            TypeError: `method` is not a command, the arguments do not match it, the delay has no unit, the call's
+                key belongs to another shard, or the name is that of an unrelated base class's pending timer.
             RuntimeError: some members still run a release without timers.
 
         Example:
@@ -371,7 +374,7 @@ class Context:
     def cancel_timer(self, name: str, *, keep_on_error: bool = False) -> None:
         """Cancel the pending timer with this name, if there is one. `keep_on_error` is ignored, as in `emit`."""
         if self.has_timers:
-            self.timer_changes.append(self._change_type(keep_on_error)(self.ordinal, stored_name(name)))
+            self._change_timer(self._change_type(keep_on_error)(self.ordinal, stored_name(name)))
 
     @property
     def has_timers(self) -> bool:
@@ -404,7 +407,12 @@ class Context:
         if self._check_timer_key is not None:
             self._check_timer_key(call)
         change_type = self._change_type(keep_on_error)
-        self.timer_changes.append(change_type(self.ordinal, stored, call, due, trusts_clock, self.version))
+        self._change_timer(change_type(self.ordinal, stored, call, due, trusts_clock, self.version))
+
+    def _change_timer(self, change: TimerChange) -> None:
+        if self._check_timer_name is not None and self.level >= SEPARATES_TIMER_NAMES:
+            self._check_timer_name(change, self.timer_changes)
+        self.timer_changes.append(change)
 
     def _to_milliseconds(self, duration: object, name: str) -> Any:
         return to_milliseconds(duration, name, self._durations)

@@ -164,7 +164,9 @@ class Machine(StateMachine):
     Rules for inheritance:
 
     - A class may have several state machines as bases. If two bases have a method or an attribute of the same name,
-      rename one, or declare it again in the class. The bases share one set of timer names.
+      rename one, or declare it again in the class.
+    - A command fails if one base replaces or cancels a pending timer that runs a command of an unrelated base. The
+      class that combines them may change any timer. A plain instance has no pending timers, so test with `simulate`.
     - The rules above also hold for subclasses of `KeyValue`, `Queue`, `Locks`, `Lists` and `GrowSet`.
     - A class cannot have a table if a base has its own snapshot methods, as `KeyValue`, `Queue`, `Lists`, `GrowSet`,
       `Sql` and `Topics` do.

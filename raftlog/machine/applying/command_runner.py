@@ -62,8 +62,9 @@ from raftlog.machine.state_machine import (
     Context,
     StateMachine,
 )
+from raftlog.machine.timer_names import TimerNames, has_unrelated_bases
 from raftlog.machine.timer_requests import KeptTimerChange, TimerChange, stored_name
-from raftlog.machine.typed_machine import NO_MATCHING_METHOD
+from raftlog.machine.typed_machine import NO_MATCHING_METHOD, Machine
 from raftlog.machine.undo import Undo
 from raftlog.machine.value_encoders import max_result_level
 from raftlog.past.default_dicts import DefaultDicts
@@ -204,6 +205,9 @@ class CommandRunner:
         new.index, new.log_time, new.left_out = old.index, old.log_time, old.left_out
         new._requires_secret = old._requires_secret
         new._is_timer_held = self._is_timer_held
+        if issubclass(cls := unwrapped_class(type(machine)), Machine) and has_unrelated_bases(cls):
+            names = TimerNames(cls, lambda name: self.tables.timers.call_of(name), self._takes_effect)
+            new._check_timer_name = names.check
         self.tables.shard_identity.attach(machine, self.context)
         self.context._secret = self.tables.secrets.secret
         self.set_level(level)

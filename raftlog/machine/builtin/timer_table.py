@@ -164,12 +164,14 @@ class Timers(Machine):
         timer = self._by_key.get(stored_name(name))
         return None if timer is None else timer.due
 
+    def call_of(self, key: TimerKey) -> bytes | None:
+        """Return the call of the pending timer with this key, or None if there is none."""
+        timer = self._by_key.get(key)
+        return None if timer is None else timer.call
+
     def call_fired_by(self, body: bytes) -> bytes | None:
         """Return the call of the pending timer that a command of this table fires, if it fires any."""
-        if method_name_in(body) != Timers.fire.name:
-            return None
-        timer = self._by_key.get(split_call(body)[1])
-        return None if timer is None else timer.call
+        return self.call_of(split_call(body)[1]) if method_name_in(body) == Timers.fire.name else None
 
     def is_held(self, name: str) -> bool:
         """Return whether the timer with this name waits for `resume`, like `PendingTimer.is_held`."""
