@@ -266,5 +266,5 @@ def _detached(context: Context) -> Context:
     )
     copy.by_own_node, copy._secret = context.by_own_node, context._secret
     # The children must reject the keys that the undivided state rejects, and no others, or later results would differ.
-    copy._shard = context._shard
+    copy._shard, copy._is_local_timer = context._shard, context._is_local_timer
     return copy

@@ -23,6 +23,7 @@ from raftlog.machine.serialization import MachineRefused, as_tuple
 from raftlog.machine.shard_key import ShardNumbers
 from raftlog.machine.timer_requests import (
     KeptTimerChange,
+    LocalTimerChange,
     TimerChange,
     encode_timer_call,
     microseconds_of_date,
@@ -79,6 +80,7 @@ class Context:
         "_check_timer_key",
         "_check_timer_name",
         "_durations",
+        "_is_local_timer",
         "_is_timer_held",
         "_outlet",
         "_progress",
@@ -155,8 +157,10 @@ class Context:
         """The instance whose transaction has received this context, while that transaction runs."""
         self._shard: ShardNumbers | None = None
         """The shard whose keys the command may store. None without shards, and below `CHECKS_SHARD_KEYS`."""
-        self._check_timer_key: Callable[[bytes], None] | None = None
-        """Raises TypeError if a timer's call belongs to another shard. Set whenever `_shard` is."""
+        self._check_timer_key: Callable[[bytes], bool] | None = None
+        """Returns `Timer.is_local` for a call, or raises TypeError for another shard's. Set whenever `_shard` is."""
+        self._is_local_timer = False
+        """Whether the command is that of a timer which `Timer.is_local`."""
         self._check_timer_name: Callable[[TimerChange, Sequence[TimerChange]], None] | None = None
         """Raises TypeError if a change concerns an unrelated base's timer. Set in a replica of a combined class."""
         self._is_timer_held: Callable[[str], bool] | None = None
@@ -404,9 +408,8 @@ class Context:
             encode_timer_call(method, args, level, convert),
             None if name is None else stored_name(name),
         )
-        if self._check_timer_key is not None:
-            self._check_timer_key(call)
-        change_type = self._change_type(keep_on_error)
+        is_local = self._check_timer_key is not None and self._check_timer_key(call)
+        change_type = LocalTimerChange if is_local else self._change_type(keep_on_error)
         self._change_timer(change_type(self.ordinal, stored, call, due, trusts_clock, self.version))
 
     def _change_timer(self, change: TimerChange) -> None:

@@ -41,6 +41,10 @@ class KeptTimerChange(TimerChange, frozen=True):
     """A timer change that survives a declared error below level 12. Digests cover fields, so this mark is no field."""
 
 
+class LocalTimerChange(TimerChange, frozen=True):
+    """A change that sets a timer which `Timer.is_local`. Digests cover fields, so this mark is no field."""
+
+
 def stored_name(name: str) -> str:
     """Return the name under which a timer is stored. A long name is truncated and gets a hash as a suffix.
 

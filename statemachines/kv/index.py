@@ -49,7 +49,8 @@ class LiveItems(MutableMapping[str, V]):
         return {key: self.stored[key] for key in self._index}
 
     def __contains__(self, key: object) -> bool:
-        return key in self.stored and key in self._index
+        # The index comes first, because in a shard it rejects the miss of another shard's key.
+        return isinstance(key, str) and key in self._index and key in self.stored
 
     def __getitem__(self, key: str) -> V:
         if key not in self._index:

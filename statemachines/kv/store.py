@@ -10,7 +10,7 @@ import msgspec
 from sortedcontainers import SortedList
 
 from raftlog import ANY_SHARD, Context, Machine, Method, NotDivisible, Owns, Undo, command, query
-from raftlog.extend import LogClock, QuotaUsage
+from raftlog.extend import LogClock, QuotaUsage, has_shard_tag
 from raftlog.past.levels import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5
 from statemachines.conversions import LogTime, Milliseconds, converting
 from statemachines.kv import arguments
@@ -500,7 +500,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         entries: list[Entry] = []
         folders: list[str] = []
         size, last = 0, None
-        for name, is_folder in walk_folder(self._keys, prefix, separator, after, reverse=reverse):
+        for name, is_folder in walk_folder(self.__keys_for(prefix), prefix, separator, after, reverse=reverse):
             if len(entries) + len(folders) == limit or size > PAGE_BYTES:
                 return Listing(tuple(entries), tuple(folders), last, self._version)
             size, last = size + len(name), name
@@ -514,12 +514,12 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     @query(shard_by=tagged_prefix, merge=lambda call, counts: sum(counts))
     def count(self, prefix: str = "") -> int:
         """Return the number of keys that start with `prefix`."""
-        return count_keys(self._keys, prefix)
+        return count_keys(self.__keys_for(prefix), prefix)
 
     @query(shard_by=tagged_prefix)
     def preview_deletion(self, prefix: str) -> tuple[int, str]:
         """Return the number of keys that start with `prefix`, and a digest of their names for `delete_as_previewed`."""
-        count = count_keys(self._keys, prefix)
+        count = count_keys(self.__keys_for(prefix), prefix)
         return count, digest_keys(islice(self._keys.irange(prefix), count))
 
     @query(shard_by=tagged_prefix, merge=lambda call, versions: merge_versions(versions))
@@ -609,7 +609,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
         To see one instant on all pages, pass the first page's `version` as `at`. Any page may be empty.
         """
-        past = self.__past()
+        past = self.__past(prefix)
         return past.listing(
             prefix, past.resolve(at), separator, after, limit, reverse=reverse, keys_only=keys_only
         )
@@ -622,7 +622,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
         With `after`, the page begins within the version `since`, after that key.
         """
-        past = self.__past()
+        past = self.__past(prefix)
         return past.changes(prefix, past.resolve(since), after, limit)
 
     @query(errors=_PAST_ERRORS, shard_by=tagged_prefix)
@@ -639,7 +639,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
         For the next page, pass the result's `since`, `until` and `after`. Any page may be empty.
         """
-        past = self.__past()
+        past = self.__past(prefix)
         return past.diff(prefix, past.resolve(since), past.resolve(until), after, limit)
 
     @query(errors=_PAST_ERRORS, shard_by="key")
@@ -664,7 +664,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         The rollback consists of new writes and deletions. It skips temporary keys, which would outlive their owners:
         those that have a TTL, lease or session, or had one when their old value ended. It also skips erased values.
         """
-        past = self.__past()
+        past = self.__past(prefix)
         differences = past.all_differences(prefix, past.resolve(to))
         try:
             self.__run(context, operations := _undoing(differences))
@@ -681,7 +681,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     ) -> RolledBack:
         """Run `roll_back_keys`, or with `is_key` `roll_back_key`, unless it would differ from the console's preview."""
         _require_level(context, _PREVIEW_LEVEL)
-        past = self.__past()
+        past = self.__past(prefix)
         if is_key:
             differences = list(filter(None, [past.difference(prefix, past.resolve(to), past.version)]))
         else:
@@ -699,7 +699,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         Keys that have changed after the version `until` stay as they are. The history may exceed its limits until the
         last step, or for an hour after any other step.
         """
-        past = self.__past()
+        past = self.__past(prefix)
         page, until = (
             past.diff(prefix, past.resolve(to), past.version, after, _KEYS_IN_STEP),
             past.resolve(until),
@@ -1182,11 +1182,11 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
 
     # Recording the past
 
-    def __past(self) -> PastReader:
+    def __past(self, prefix: str = "") -> PastReader:
         if self.__history is None:
             raise NoHistory
         return PastReader(
-            self.__history, self._items, self._keys, self._version, self.__is_temporary, self.__range
+            self.__history, self._items, self.__keys_for(prefix), self._version, self.__is_temporary, self.__range
         )
 
     def __is_temporary(self, key: str) -> bool:
@@ -1289,7 +1289,7 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
     # Bulk deletion
 
     def __delete_prefix(self, context: Context, prefix: str, reserved_bytes: int) -> int:
-        count = count_keys(self._keys, prefix)
+        count = count_keys(self.__keys_for(prefix), prefix)
         if not self.__can_delete_now(
             context, count, islice(self._keys.irange(prefix), count), reserved_bytes
         ):
@@ -1422,9 +1422,16 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         context.emit(Changed(key, None, self._version), key, keep_on_error=True)
 
     def _keys_from(self, prefix: str, after: str | None) -> Iterator[str]:
+        keys = self.__keys_for(prefix)
         if after is None or after < prefix:
-            return self._keys.irange(prefix)
-        return self._keys.irange(after, inclusive=(False, False))
+            return keys.irange(prefix)
+        return keys.irange(after, inclusive=(False, False))
+
+    def __keys_for(self, prefix: str) -> SortedList[str]:
+        """Return the index for a scan. A subclass's call fails if it finds no key under another shard's `{tag}`."""
+        if has_shard_tag(prefix) and not next(self._keys.irange(prefix), "").startswith(prefix):
+            _ = prefix in self._keys  # a shard checks this miss like that of a key
+        return self._keys
 
 
 # Nodes look up the release that added a method by the method's module.

@@ -424,7 +424,7 @@ class CommandRunner:
             return result
         if ordinal in self.skips:  # the timer is removed all the same, or it would be proposed again
             return SKIPPED
-        self.context.version = timer.version
+        self.context.version, self.context._is_local_timer = timer.version, timer.is_local
         limit = self.context.table_limit
         if self.context.level < TIMERS_WAIT_FOR_SPACE:
             self.context.table_limit = 0
@@ -438,7 +438,7 @@ class CommandRunner:
             self._fail_timer(timer, error)
             return FAULT
         finally:
-            self.context.table_limit = limit
+            self.context.table_limit, self.context._is_local_timer = limit, False
         if result.kind is Kind.BAD_COMMAND:
             self._fail_timer(timer, TypeError(self.machine.check(timer.call) or "it is no command"))
         elif limit and self.context.level >= TIMERS_WAIT_FOR_SPACE and lacks_space(result):

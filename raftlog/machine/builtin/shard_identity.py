@@ -18,6 +18,7 @@ from raftlog.machine.sharding import call_in, fits_any_shard, shard_of, why_wron
 from raftlog.machine.split_risks import is_ready_made, varying_names
 from raftlog.machine.state_kinds import run_hook, unwrapped_class, unwrapped_machine
 from raftlog.machine.state_machine import Context, StateMachine
+from raftlog.machine.tracking.key_lookups import running_scope
 from raftlog.machine.tracking.state import tracked_state
 from raftlog.machine.typed_machine import Machine, method_name_in
 
@@ -100,22 +101,26 @@ def restrict_lookups(machine: StateMachine, numbers: ShardNumbers | None) -> Non
         )
 
 
-def _expects_all_keys(machine: type[StateMachine], numbers: ShardNumbers, body: bytes) -> bool:
+def _expects_all_keys(machine: type[StateMachine], numbers: ShardNumbers, body: bytes, context: Context | None = None) -> bool:
     """Return whether a call takes a missing key for absent from the whole state machine.
 
-    A call without a key does not: it runs in all shards, or in a shard that its caller has named.
+    A call without a key does not: it runs in all shards, or in a shard that its caller has named. The exception is
+    a timer that runs in one shard because a call with a key has set it.
     """
     try:
         call = call_in(machine, body)
         # A ready-made method may look for misplaced keys that it has listed itself, such as expired keys.
         if call.ids[0] in varying_names(machine) or is_ready_made(machine, call):
             return False
+        if context is not None and context._is_local_timer:
+            return True
         return shard_of(call, body, numbers.shards) is not None or fits_any_shard(call, body)
     except NotShardable:
         return False
 
 
-def _check_timer_key(machine: type[StateMachine], numbers: ShardNumbers, call: bytes) -> None:
+def _check_timer_key(machine: type[StateMachine], numbers: ShardNumbers, call: bytes) -> bool:
+    """Return `Timer.is_local` for a timer that the running call sets. Raises TypeError for another shard's key."""
     # A timer runs in the shard that has set it, where its call would miss the data of another shard's key.
     if why_wrong_shard(machine, call, numbers.shard, numbers.shards):
         raise TypeError(
@@ -123,6 +128,8 @@ def _check_timer_key(machine: type[StateMachine], numbers: ShardNumbers, call: b
             "does not have all keys of that call: give the keys the same {tag}, or let a handler make the call "
             "(`raftlog docs sharding`)"
         )
+    scope = running_scope()
+    return scope is not None and not _expects_all_keys(machine, numbers, call) and scope.is_checked
 
 
 class _Chunk(msgspec.Struct, frozen=True, array_like=True, tag="shard"):

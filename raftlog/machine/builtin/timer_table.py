@@ -18,7 +18,7 @@ from raftlog.core.ids import Index, Micros
 from raftlog.machine.method import command, query
 from raftlog.machine.serialization import split_call
 from raftlog.machine.state_machine import TIMERS, Context
-from raftlog.machine.timer_requests import TimerChange, stored_name
+from raftlog.machine.timer_requests import LocalTimerChange, TimerChange, stored_name
 from raftlog.machine.typed_machine import Machine, method_name_in
 
 TimerKey: TypeAlias = str | int
@@ -42,6 +42,8 @@ class Timer(msgspec.Struct, frozen=True, array_like=True, order=True, gc=False):
 
     The new timers have the mark, so that a rise of the level changes no table, not even under the seal of a split.
     """
+    is_local: bool = False
+    """Whether only this shard has the timer although its call has no key, because a call with a key has set it."""
 
 
 class PendingTimer(msgspec.Struct, frozen=True):
@@ -284,16 +286,16 @@ class Timers(Machine):
             self.since = self.since or index
             self._numbers = number = self._numbers + 1
             key = number if change.name is None else change.name
-            timer = Timer(
-                change.due, number, key, change.call, change.trusts_clock, change.version, ends_on_fault
-            )
+            marks = ends_on_fault, type(change) is LocalTimerChange
+            timer = Timer(change.due, number, key, change.call, change.trusts_clock, change.version, *marks)
             self._by_key[key] = timer
             self._running.add(timer)
 
     def keep(self, owns_call: Callable[[bytes], bool]) -> None:
-        """Remove the timers that belong to other children of a split."""
+        """Remove the timers that belong to other children of a split. Every child keeps the timers without a key."""
         for queue in self._queues.values():
-            queue.replace(timer for timer in queue if owns_call(timer.call))
+            owned = (timer for timer in queue if owns_call(timer.call))
+            queue.replace(msgspec.structs.replace(timer, is_local=False) for timer in owned)
         self._by_key = {timer.key: timer for queue in self._queues.values() for timer in queue}
         if not self._by_key:
             self.since = self._numbers = 0
@@ -397,8 +399,11 @@ TICK: Final = Command(0, 0, 0, TIMERS, Timers.version, Timers.tick.call.encode()
 
 
 def _as_stored(timers: Iterable[Timer]) -> list[Any]:
-    """Leave out each unset `ends_on_fault`, so that a table has the same bytes and digest as in earlier releases."""
-    return [timer if timer.ends_on_fault else msgspec.structs.astuple(timer)[:-1] for timer in timers]
+    """Leave out the unset marks at the end, so that a table has the same bytes and digest as in earlier releases."""
+    return [
+        timer if timer.is_local else msgspec.structs.astuple(timer)[: -1 if timer.ends_on_fault else -2]
+        for timer in timers
+    ]
 
 
 def is_chunk_of_timers(chunk: bytes) -> bool:

@@ -18,8 +18,12 @@ class ByKey:
     that your own `keep_keys` divides.
 
     A command or query with a shard key also fails if it looks up another shard's key and finds nothing, as with `[]`,
-    `get`, `in`, `pop`, `discard` or a table's `range`. Calls without a key, such as merged queries, may miss any key.
-    The check does not see a frozenset, a copy of the attribute, or `other.intersection(self.members)`.
+    `get`, `in`, `pop`, `discard`, a table's `range`, or a store's `scan` of a `{tag}`. So do the timers that such a
+    command sets, with or without a key.
+
+    Other calls without a key may miss any key, because all shards may be running them: merged queries, hooks, a
+    handler's calls, and the timers that a split has copied. The check does not see a frozenset, a copy of the
+    attribute, a container that the running command has assigned, or `other.intersection(self.members)`.
 
     If a method is meant to see only its own shard's entries, name it in the class attribute `varies_with_shards`, a
     tuple. Its lookups may then miss, and trials and dry runs accept it.

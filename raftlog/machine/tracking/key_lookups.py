@@ -1,13 +1,13 @@
 """Fails a lookup in a `ByKey` attribute that misses because its key belongs to another shard.
 
-Only a shard's keyed dicts and sets get the classes of this module, so all other containers keep their native reads.
+Only a shard's keyed containers get the classes of this module, so all other containers keep their native reads.
 """
 
 from collections.abc import Callable, Iterable, Iterator, KeysView
 from functools import cache, cached_property
 from typing import Any
 
-from sortedcontainers import SortedDict
+from sortedcontainers import SortedDict, SortedList
 
 from raftlog.machine.result import Result
 from raftlog.machine.shard_key import ShardNumbers
@@ -34,12 +34,13 @@ class LookupScope:
         self._is_checked = is_checked
 
     @cached_property
-    def _applies(self) -> bool:
+    def is_checked(self) -> bool:
+        """Whether the call takes a missing key for absent from the whole state machine."""
         return self._is_checked()  # decodes the call again, so it waits for the first foreign key
 
     def forbids(self, key: object) -> bool:
         """Return whether the call must fail if it does not find this key."""
-        return self.is_open and self.shard.is_foreign(key) and self._applies
+        return self.is_open and self.shard.is_foreign(key) and self.is_checked
 
     def run(self, call: Callable[..., Result], *args: Any) -> Result:
         try:
@@ -60,11 +61,11 @@ def check_miss(place: str, key: object) -> None:
 
 
 def check_lookups_in(container: Any) -> None:
-    """Let a tracked dict or set report its misses from now on. Other values stay as they are."""
+    """Let a tracked dict, set or index of keys report its misses from now on. Other values stay as they are."""
     cls: Any = type(container)
     if (
         isinstance(container, Tracked)
-        and isinstance(container, dict | set)
+        and isinstance(container, dict | set | SortedList)
         and not hasattr(cls, "_checks_lookups")
     ):
         container.__class__ = checking_class(cls)
@@ -72,8 +73,8 @@ def check_lookups_in(container: Any) -> None:
 
 @cache
 def checking_class(base: Any) -> Any:
-    """Return the subclass of a tracked dict or set class that reports its misses."""
-    has = dict.__contains__ if issubclass(base, dict) else set.__contains__
+    """Return the subclass of a tracked container class that reports its misses."""
+    has = base.__contains__
 
     def check(container: Any, key: object) -> None:
         if not has(container, key) and (place := _place_of(container)):
@@ -106,7 +107,7 @@ def checking_class(base: Any) -> Any:
 
     members: dict[str, Any] = {"__slots__": (), "_plain": base._plain, "_checks_lookups": True}
     for wrap, names in (
-        (of_key, _KEY_LOOKUPS),
+        (of_key, ("__contains__",) if issubclass(base, SortedList) else _KEY_LOOKUPS),  # its `[]` takes places
         (of_set, _SET_LOOKUPS * issubclass(base, set)),
         (of_iterables, _ITERABLE_LOOKUPS),
     ):

@@ -82,8 +82,8 @@ class TrackedState:
         """The frame that runs the present call."""
         self._is_query = False
         self._shard: ShardNumbers | None = None
-        self.lookup_rule: tuple[ShardNumbers, Callable[[bytes], bool]] | None = None
-        """In a shard: its numbers, and whether an encoded call must fail when it misses another shard's key."""
+        self.lookup_rule: tuple[ShardNumbers, Callable[..., bool]] | None = None
+        """In a shard: its numbers, and whether an encoded call, with its context, must fail if it misses a foreign key."""
         self.lookup_scope: LookupScope | None = None
         self._commit: Commit | None = None
         self.vetoes: list[Callable[[], None]] = []
@@ -214,7 +214,7 @@ class TrackedState:
         for name in self.plan.keyed:
             check_lookups_in(container := members.get(name))
             places[id(container)] = f"{self._owner}.{name}"
-        scope = self.lookup_scope = LookupScope(shard, partial(is_checked, body), places)
+        scope = self.lookup_scope = LookupScope(shard, partial(is_checked, body, *args), places)
         return scope.run(call, machine, body, *args)
 
     def run_query(self, machine: Any, work: Callable[..., R], *args: Any) -> R:

@@ -12,7 +12,7 @@ from raftlog.core.versions import CHECKS_SHARD_KEYS
 from raftlog.extend import decode_result
 from raftlog.machine.builtin.shard_identity import SHARD_IDENTITY, ShardIdentity
 from raftlog.machine.tracking.containers import TrackedDict
-from statemachines.kv import KeyValue
+from statemachines.kv import HistoryLimits, KeyValue, Scan
 from tests.support.logs import Replica, sessionless, snapshot
 from tests.support.split_bank import HERE, THERE
 
@@ -98,6 +98,14 @@ class Dicts(Machine):
     def drop_everywhere(self, key: str) -> None:
         self.plain.pop(key, None)
 
+    @command(shard_by="user")
+    def drop_later(self, context: Context, user: str, key: str) -> None:
+        context.call_after(0, self.drop_soon, key)
+
+    @command
+    def drop_soon(self, context: Context, key: str) -> None:
+        context.call_after(0, self.drop_everywhere, key)
+
 
 class Tables(Dicts):
     table: Annotated[Table[str, int], ByKey]
@@ -109,10 +117,29 @@ class Tables(Dicts):
         self.table[key] = self.pairs[key, 1] = 1
 
 
+SCANS = {
+    "scan": lambda store, context, prefix: store.scan(prefix),
+    "list": lambda store, context, prefix: store.list_keys(prefix),
+    "count": lambda store, context, prefix: store.count(prefix),
+    "preview": lambda store, context, prefix: store.preview_deletion(prefix),
+    "delete": lambda store, context, prefix: store.delete_prefix(context, prefix),
+    "txn": lambda store, context, prefix: store.txn(context, [], [Scan(prefix)]),
+    "past": lambda store, context, prefix: store.list_as_of(prefix),
+    "changes": lambda store, context, prefix: store.changes_since(prefix, store.store_version()),
+    "rollback": lambda store, context, prefix: store.roll_back_keys(context, prefix, store.store_version()),
+}
+
+
 class Friends(KeyValue):
+    _reclaimed_per_command = 1
+
     @query(shard_by="key")
     def has_friend(self, key: str, friend: str) -> bool:
         return self.get(friend) is not None
+
+    @command(shard_by="key")
+    def visit(self, context: Context, key: str, prefix: str, how: str) -> None:
+        SCANS[how](self, context, prefix)
 
 
 CASES = [(Tables, how) for how in LOOKUPS] + [
@@ -177,6 +204,48 @@ def test_a_subclass_of_the_store_is_checked():
     replica = as_shard(Replica(Friends))
     assert ask(replica, Friends.has_friend, HERE, THERE).kind is Kind.FAULT
     assert ask(replica, Friends.has_friend, HERE, HERE).kind is Kind.OK
+
+
+@pytest.mark.parametrize("how", SCANS)
+def test_a_subclass_of_the_store_cannot_scan_a_foreign_tag_unless_keys_are_misplaced(how):
+    (replica := Replica(Friends)).call(KeyValue.keep_history, HistoryLimits())
+    replica.call(KeyValue.put, f"old/{{{THERE}}}/1", b"")
+    as_shard(replica)
+    assert replica.call(Friends.visit, HERE, f"new/{{{THERE}}}/", how).kind is Kind.FAULT
+    assert replica.call(Friends.visit, HERE, f"new/{{{HERE}}}/", how).kind is Kind.OK
+    assert replica.call(Friends.visit, HERE, f"old/{{{THERE}}}/", how).kind is Kind.OK
+
+
+def test_a_subclass_of_the_store_is_checked_while_it_reclaims_deleted_keys():
+    replica = as_shard(Replica(Friends))
+    for number in range(3):
+        replica.call(KeyValue.put, f"{{{HERE}}}/{number}", b"")
+    replica.call(KeyValue.delete_prefix, f"{{{HERE}}}/")
+    assert len(replica.applier.timers) == 1
+    assert ask(replica, Friends.has_friend, HERE, THERE).kind is Kind.FAULT
+    assert ask(replica, Friends.has_friend, HERE, HERE).kind is Kind.OK
+
+
+@pytest.mark.parametrize("machine", [Dicts, Tables])
+@pytest.mark.parametrize(
+    "call, is_split, faults",
+    [
+        ((Dicts.drop_later, HERE, THERE), False, 1),
+        ((Dicts.drop_later, HERE, HERE), False, 0),
+        ((Dicts.drop_later, HERE, THERE), True, 0),
+        ((Dicts.drop_soon, THERE), False, 0),
+    ],
+)
+def test_a_timer_without_a_key_is_checked_if_only_one_shard_has_it(machine, call, is_split, faults):
+    replica, reports = as_shard(Replica(machine)), []
+    replica.applier._runner.on_fault = reports.append
+    assert replica.call(*call).kind is Kind.OK
+    replica.applier.restore(snapshot(replica.applier))
+    if is_split:
+        replica.applier.timers.keep(lambda body: True)
+    replica.pass_time(1)
+    assert (len(reports), len(replica.applier.timers)) == (faults, 0)
+    assert replica.call(Dicts.drop_everywhere, THERE).kind is Kind.OK
 
 
 def test_an_earlier_level_replays_the_miss():
