@@ -41,6 +41,8 @@ from raftlog.util.version import __version__
 _EXPORT_POLLS = 8
 _EXPORT_POLL_SECONDS = 0.05
 """A call waits for an export for less time than any client waits for the response."""
+_CONFIRMATION_SECONDS = 0.4
+"""How long entries wait for a quorum to confirm their digest. An archiver waits at least a second."""
 _MAX_ENTRIES = 256
 """Max entries per response. Decoding this many blocks the event loop for about a millisecond."""
 _MAX_BYTES = 1 << 20
@@ -115,8 +117,10 @@ class ArchiveService:
         # Send a digest only if our state is not suspected of diverging, and was not replaced while we read the
         # entries. A standby's replay may have run with other code or libraries.
         is_own = state.origin == response.origin and state.origin.code != STANDBY_CODE
-        is_trusted = is_own and replica.state.may.vouch
+        is_trusted = is_own and replica.state.may.attest
         digest = state.digests.at(entries[-1].index) if is_trusted else None
+        if digest and not replica.state.may.vouch and not await _is_confirmed_soon(replica):
+            digest = None
         return msgspec.structs.replace(response, entries=msgspec.msgpack.encode(entries), digest=digest or 0)
 
     async def read_class(
@@ -300,6 +304,12 @@ def _why_no_export(node: Node, group: GroupId) -> str:
     if node.disk.poll_hung(group):
         return "its disk hangs, so it cannot export the rows of its tables"
     return node.replica(group).snapshot_schedule.row_exports.trouble
+
+
+async def _is_confirmed_soon(replica: Replica) -> bool:
+    with suppress(TimeoutError):
+        return await asyncio.wait_for(replica.state.confirmation(), _CONFIRMATION_SECONDS)
+    return False
 
 
 async def _poll_for_copy(node: Node, snapshot: Manifest) -> Manifest | None:

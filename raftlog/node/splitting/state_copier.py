@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 
 from raftlog.machine.dividing.workspace import Pieces, Workspace
@@ -71,6 +71,8 @@ class StateCopier:
     async def start_fork(self, work: Callable[[], bytes]) -> asyncio.Future[bytes] | None:
         """Start `work`, which may destroy the state. Return None if the caller should `serialize` instead.
 
+        That is also so if no quorum confirms the state that was forked.
+
         The future raises `ForkFailed` if `work` has raised, or the fork has died.
         """
         context = self._replica.context
@@ -83,17 +85,26 @@ class StateCopier:
             and not copies_on_disk(self._replica)  # the state may have been replaced during the wait
         ):
             # The fork must be reaped even if its result is no longer wanted.
-            return asyncio.shield(forker.begin(work, urgent=True))
+            fork = asyncio.shield(forker.begin(work, urgent=True))
+            with ExitStack() as unwanted:
+                unwanted.callback(fork.cancel)
+                if await self._replica.state.confirmation():
+                    unwanted.pop_all()
+                    return fork
         return None
 
     async def serialize(self, workspace: Workspace) -> Pieces | None:
-        """Return a snapshot's pieces, or None if the state stays unreadable. Raises whatever the class raises."""
+        """Return a snapshot's pieces, or None for an unreadable or unconfirmed state. Raises what the class raises."""
         if not await self.wait_until_readable():
             return None
-        applier = self._replica.applier
-        return await self._replica.context.offload.run(
+        applier, is_confirmed = self._replica.applier, self._replica.state.confirmation()
+        pieces = await self._replica.context.offload.run(
             partial(workspace.save_view, applier, applier.capture())
         )
+        if await is_confirmed:
+            return pieces
+        workspace.discard(pieces)
+        return None
 
     async def wait_until_readable(self, *, for_fork: bool = False) -> bool:
         """Return whether the state became readable in time. A fork also waits for the commands of other groups."""
@@ -102,7 +113,7 @@ class StateCopier:
             if (
                 self._is_wanted()
                 and replica.state.can_capture
-                and replica.state.may.vouch
+                and replica.state.may.attest
                 and not replica.has_ended
                 and not (for_fork and replica.context.runs_state_machine_code)
             ):

@@ -8,11 +8,13 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 from raftlog.core.ids import Index, Micros
 from raftlog.core.raft import Raft
 from raftlog.node.state.apply_queue import ApplyQueue
 from raftlog.util.clock import Clock
+from raftlog.util.event_loop import future_of_callback
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +94,10 @@ class Quarantine:
             self._held.append(_HeldAnswer(self._unconfirmed[-1], until, release, reject))
         else:
             release()
+
+    def confirmation(self) -> asyncio.Future[bool]:
+        """Return a future of whether a quorum has the current state. Later faults do not delay the result."""
+        return future_of_callback(lambda done: self.hold(partial(done, True), partial(done, False)))
 
     async def wait_for_quorum(self) -> bool:
         """Wait until a snapshot of the current state may be kept. Return False on a timeout or a new state."""

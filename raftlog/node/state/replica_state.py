@@ -107,7 +107,10 @@ class ReplicaState:
         self._quarantine: Quarantine = Quarantine(raft, queue, context.clock, quorum_timeout)
         self.when_confirmed = self._quarantine.hold
         """Calls its first argument once the current state is known to be the quorum's, or else its second."""
-        self._recorder = StateRecorder(context, group, queue, self.replay, self._can_record, on_event)
+        self.confirmation = self._quarantine.confirmation
+        self._recorder = StateRecorder(
+            context, group, queue, self.replay, self._can_record, self._quarantine, on_event
+        )
         self.snapshot_schedule = schedule = SnapshotSchedule(
             context,
             group,
@@ -184,7 +187,7 @@ class ReplicaState:
         # `__init__` has run under the seed of this process, and may give another state under the cluster's seed.
         if self.marks.has_no_past and seeds.may_restart and seeds.of_cluster != seeds.own:
             return False
-        return may.save and may.vouch and self.apply_queue.is_between_entries
+        return may.save and may.attest and self.apply_queue.is_between_entries
 
     @property
     def may_query_as_last_resort(self) -> bool:

@@ -66,8 +66,10 @@ class Permissions(NamedTuple):
     share: bool
     """Hand out snapshots, and the results of commands."""
     serve_events: bool
+    attest: bool
+    """Take a digest or a copy of the state, to pass it on after `Quarantine.confirmation`."""
     vouch: bool
-    """Pass on a digest or a copy of the state without waiting for a quorum."""
+    """Pass on what comes from the state without waiting for a quorum. Constant faults may deny this for ever."""
 
 
 _ALLOWED: Final = {
@@ -75,21 +77,21 @@ _ALLOWED: Final = {
     Standing.DISPUTED: (  # this lasts as long as a voter is away, so the log must still be compacted
         "take_calls validate apply inspect end_reads save compact"
     ),
-    Standing.STANDBY: "apply compact share serve_events vouch",
+    Standing.STANDBY: "apply compact share serve_events attest vouch",
     Standing.HALTED: "take_calls validate compact share",
-    Standing.STOPPED: "take_calls validate compact share serve_events vouch",
-    Standing.RESTORING: "take_calls validate apply lead compact share serve_events vouch",
-    Standing.TAKING_OVER: "take_calls apply compact share serve_events vouch",
-    Standing.REPLAYING: "take_calls validate apply lead compact share serve_events vouch",
+    Standing.STOPPED: "take_calls validate compact share serve_events attest vouch",
+    Standing.RESTORING: "take_calls validate apply lead compact share serve_events attest vouch",
+    Standing.TAKING_OVER: "take_calls apply compact share serve_events attest vouch",
+    Standing.REPLAYING: "take_calls validate apply lead compact share serve_events attest vouch",
     Standing.UNVERIFIED: "take_calls validate apply inspect compact share",
     Standing.QUARANTINED: (  # `Quarantine` withholds the results, events and snapshots
-        "take_calls validate apply lead inspect end_reads query run_timers save compact share serve_events"
+        "take_calls validate apply lead inspect end_reads query run_timers save compact share serve_events attest"
     ),
     Standing.OLD_FAULT: (
-        "take_calls validate apply lead inspect end_reads query run_timers save share serve_events vouch"
+        "take_calls validate apply lead inspect end_reads query run_timers save share serve_events attest vouch"
     ),
-    Standing.OTHER_HASH_SEED: "take_calls validate save compact share serve_events vouch",
-    Standing.OLD_LEVEL: "take_calls validate apply inspect end_reads save compact share vouch",
+    Standing.OTHER_HASH_SEED: "take_calls validate save compact share serve_events attest vouch",
+    Standing.OLD_LEVEL: "take_calls validate apply inspect end_reads save compact share attest vouch",
 }
 
 

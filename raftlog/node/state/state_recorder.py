@@ -5,12 +5,13 @@ A command such as `self.total += cents * RATE` may return nothing. Its results t
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
 
 from raftlog.core.entry import COMPARE, COMPARE_PARTS, EntryKind
-from raftlog.core.ids import GroupId, Micros
+from raftlog.core.ids import GroupId, Index, Micros
 from raftlog.machine.applying.state_parts import (
     AttributeDigest,
     capture_attributes,
@@ -25,6 +26,7 @@ from raftlog.node.context import GroupContext
 from raftlog.node.digest_budget import BYTES_PER_MICROSECOND, digest_cost
 from raftlog.node.fork import ForkFailed
 from raftlog.node.state.apply_queue import Applied, ApplyQueue
+from raftlog.node.state.quarantine import Quarantine
 from raftlog.node.state.replay_check import ReplayCheck
 from raftlog.transport.peer.connection_log import WARNING, OnEvent
 from raftlog.util.text import describe_error
@@ -51,9 +53,10 @@ class StateRecorder:
         queue: ApplyQueue,
         check: ReplayCheck,
         is_trusted: Callable[[], bool],
+        quarantine: Quarantine,
         on_event: OnEvent,
     ) -> None:
-        """`is_trusted` returns whether the state may be captured now, and is not in doubt."""
+        """`is_trusted` returns whether the state may be captured now. Only confirmed states are recorded."""
         self._context = context
         self._group = group
         self._budget = context.digest_budget
@@ -61,6 +64,7 @@ class StateRecorder:
         self._applier = queue.applier
         self._check = check
         self._is_trusted = is_trusted
+        self._quarantine = quarantine
         self._on_event = on_event
         newest = context.wal.snapshots.newest(group)
         self._size = 0 if newest is None else newest.size
@@ -141,7 +145,22 @@ class StateRecorder:
             self._context.skipped_checks.clear(_CHECK, self._group)
             digest = self._weigh(digest, self._context.clock.monotonic() - began)
             self._size, self._last = digest.size, (applier.sessions, applier.queries.count, digest.digest)
-            self._check.record_state(applier.applied.index, digest)
+            self._quarantine.hold(
+                partial(self._record, self._line, applier.applied.index, digest), self._discard
+            )
+
+    @property
+    def _line(self) -> tuple[int, int]:
+        """The epoch and the code that a record names, which may change while a digest waits for a quorum."""
+        return self._check.epoch, self._applier.gate.origin.code
+
+    def _record(self, line: tuple[int, int], index: Index, digest: AttributeDigest) -> None:
+        if line == self._line and self._check.records_states:
+            self._check.record_state(index, digest)
+
+    def _discard(self) -> None:
+        """Ask for another digest, because no quorum has confirmed the state of the last one."""
+        self._is_dirty = True
 
     def _digest(self) -> AttributeDigest:
         return self._applier.run_isolated(
@@ -173,13 +192,9 @@ class StateRecorder:
 
     async def _record_in_background(self, now: Micros) -> None:
         applier, forker = self._applier, self._context.copies
-        machine, index, epoch, estimate = (
-            applier.machine,
-            applier.applied.index,
-            self._check.epoch,
-            self._size,
-        )
+        machine, index, line, estimate = applier.machine, applier.applied.index, self._line, self._size
         digest, took = None, self._last_took
+        is_confirmed = self._quarantine.confirmation()
         try:
             if estimate <= _MAX_CAPTURED:
                 self._budget.spend_in_background(digest_cost(estimate), now)
@@ -199,7 +214,9 @@ class StateRecorder:
             self._report_failure(str(error))
         except (*USER_ERRORS, LocalFailure) as error:
             self._report_failure(describe_error(error))
-        if digest is not None and applier.machine is machine and self._check.epoch == epoch:
+        if digest is not None and not await is_confirmed:
+            self._discard()
+        elif digest is not None and applier.machine is machine and line == self._line:
             self._context.skipped_checks.clear(_CHECK, self._group)
             digest = self._weigh(digest, took)
             self._size += digest.size - estimate

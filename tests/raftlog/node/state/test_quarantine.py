@@ -2,13 +2,15 @@
 same state, the node shows nothing of it."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from raftlog import Context, Event, Machine, command, query
+from raftlog.admin.values import LogRequest
 from raftlog.core.digests import Origin
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP
@@ -18,7 +20,9 @@ from raftlog.machine.calls import encode_call
 from raftlog.machine.event import Position
 from raftlog.machine.result import Kind, Result
 from raftlog.node import Node
+from raftlog.node.splitting.state_copier import StateCopier
 from raftlog.node.state.quarantine import Quarantine
+from raftlog.server.archive_service import ArchiveService
 from raftlog.storage.events import EventPortion
 from raftlog.testing.network import NetworkConditions
 from raftlog.transport.client.consistency import Level
@@ -316,6 +320,72 @@ def test_constant_faults_leave_commands_queries_and_watches_working() -> None:
             assert node_of(leader).replica(META_GROUP).watches is watches, "a fault has ended the watches"
         async with asyncio.timeout(0.09):
             assert {result.kind for fault in faults for result in await fault.wait()} == {Kind.FAULT}
+
+    run_scenario(scenario, weather=STEADY)
+
+
+@asynccontextmanager
+async def constant_faults(host: Host) -> AsyncIterator[None]:
+    """Keep a leader's state in quarantine, with several faults in each round trip."""
+
+    async def fail_for_ever() -> None:
+        while True:
+            submit(node_of(host), [FAIL])
+            await asyncio.sleep(0.005)
+            had_gap.append(node_of(host).replica(META_GROUP).state.may.vouch)
+
+    had_gap: list[bool] = []
+    failing = asyncio.create_task(fail_for_ever())
+    try:
+        await asyncio.sleep(0.3)
+        had_gap.clear()
+        yield
+        assert not any(had_gap)
+    finally:
+        failing.cancel()
+
+
+async def digest_for_archive(host: Host) -> bool:
+    node = node_of(host)
+    request = LogRequest(node.cluster_id, META_GROUP, node.applied(META_GROUP), linearizable=False)
+    return bool((await ArchiveService(lambda group: node, host.archives, None).read_log(request)).digest)
+
+
+async def copy_for_split(host: Host) -> bool:
+    copier = StateCopier(node_of(host).replica(META_GROUP), lambda: True)
+    workspace = copier.open_workspace()
+    try:
+        return await copier.serialize(workspace) is not None
+    finally:
+        copier.close_workspace(workspace)
+
+
+async def recorded_state(host: Host) -> bool:
+    state = node_of(host).replica(META_GROUP).state
+    applied = state.applied
+    await asyncio.sleep(0.3)
+    return state.replay.last_state is not None and state.replay.last_state[0] >= applied
+
+
+@pytest.mark.parametrize("gets", [digest_for_archive, copy_for_split, recorded_state])
+def test_constant_faults_do_not_keep_a_state_from_being_passed_on(gets) -> None:
+    async def scenario(world: SimulatedCluster) -> None:
+        await asyncio.sleep(3)
+        async with constant_faults(leader := leader_of(world)):
+            assert await gets(leader)
+
+    run_scenario(scenario, weather=NetworkConditions(delay=(15_000, 20_000)))
+
+
+@pytest.mark.parametrize("gets", [digest_for_archive, copy_for_split, recorded_state])
+def test_a_state_with_a_local_fault_is_not_passed_on(gets) -> None:
+    async def scenario(world: SimulatedCluster) -> None:
+        await asyncio.sleep(3)
+        wrong = leader_of(world)
+        make_counters_fail(wrong)
+        submit(node_of(wrong), add())
+        await wait_until_applied_beyond(node_of(wrong).applied(META_GROUP), node_of(wrong))
+        assert not await gets(wrong)
 
     run_scenario(scenario, weather=STEADY)
 

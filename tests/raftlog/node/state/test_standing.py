@@ -48,6 +48,7 @@ def test_no_combination_shows_a_state_that_is_partial_or_in_doubt():
         assert may.query <= may.end_reads <= may.inspect <= may.validate <= may.take_calls
         assert may.query <= may.lead <= (may.apply and may.validate and not is_wrong)
         assert may.serve_events == (not is_wrong and Standing.OLD_LEVEL not in standings)
+        assert may.attest == (not is_wrong)
         assert may.vouch == (not is_wrong and Standing.QUARANTINED not in standings)
         assert may.share == standings.isdisjoint({Standing.FENCED, Standing.DISPUTED})
         assert may.compact == (Standing.OLD_FAULT not in standings)
