@@ -15,7 +15,14 @@ from uuid import UUID
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
-from raftlog.core.versions import COMMANDS_ARE_ATOMIC, KEEPS_DATES, KEEPS_VALUES, LEVEL, REQUIRES_UNITS, SEPARATES_TIMER_NAMES
+from raftlog.core.versions import (
+    COMMANDS_ARE_ATOMIC,
+    KEEPS_DATES,
+    KEEPS_VALUES,
+    LEVEL,
+    REQUIRES_UNITS,
+    SEPARATES_TIMER_NAMES,
+)
 from raftlog.machine.event import MAX_BYTES_PER_COMMAND, AnyEvent, EventBuffer, check_events
 from raftlog.machine.result import Result
 from raftlog.machine.saving.attributes import ClassState

@@ -101,7 +101,9 @@ def restrict_lookups(machine: StateMachine, numbers: ShardNumbers | None) -> Non
         )
 
 
-def _expects_all_keys(machine: type[StateMachine], numbers: ShardNumbers, body: bytes, context: Context | None = None) -> bool:
+def _expects_all_keys(
+    machine: type[StateMachine], numbers: ShardNumbers, body: bytes, context: Context | None = None
+) -> bool:
     """Return whether a call takes a missing key for absent from the whole state machine.
 
     A call without a key does not: it runs in all shards, or in a shard that its caller has named. The exception is

@@ -107,7 +107,10 @@ def checking_class(base: Any) -> Any:
 
     members: dict[str, Any] = {"__slots__": (), "_plain": base._plain, "_checks_lookups": True}
     for wrap, names in (
-        (of_key, ("__contains__",) if issubclass(base, SortedList) else _KEY_LOOKUPS),  # its `[]` takes places
+        (
+            of_key,
+            ("__contains__",) if issubclass(base, SortedList) else _KEY_LOOKUPS,
+        ),  # its `[]` takes places
         (of_set, _SET_LOOKUPS * issubclass(base, set)),
         (of_iterables, _ITERABLE_LOOKUPS),
     ):
