@@ -8,6 +8,7 @@ import re
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing, suppress
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, NamedTuple
 from urllib.parse import quote, unquote
 
@@ -46,7 +47,8 @@ from statemachines.kv import (
 )
 from statemachines.kv.follower import Follower, as_changes
 from statemachines.kv.moments import parse_moment
-from statemachines.kv.watch import change_pages
+from statemachines.kv.values import PAGE_BYTES
+from statemachines.kv.watch import UNLIMITED_ROOM, PageRoom, change_pages
 
 _ENTITY_TAG = re.compile(r'[ \t,]*(?:(W/)?"([^"]*)"|([0-9]+))[ \t]*(?:,[ \t,]*|\Z)')
 """One item of a list of entity tags. A bare number counts too, as a shell strips unescaped quotes."""
@@ -235,11 +237,15 @@ async def watch(node: FrontEndNode, request: web.Request) -> web.StreamResponse:
     log has no such position, or after a command has deleted over 1,000 keys, the stream starts again with `reset`.
     """
     prefix, start = request.query.get("prefix", ""), await node.stream_start()
-    return await node.stream(prefix, _watch_events(node.client, prefix, start))
+    return await node.stream(prefix, _watch_events(node.client, prefix, start, _room_in(node)))
+
+
+def _room_in(node: FrontEndNode) -> PageRoom:
+    return partial(node._room_for_page, PAGE_BYTES)
 
 
 async def _watch_events(
-    client: Client, prefix: str, start: Position | Now | None
+    client: Client, prefix: str, start: Position | Now | None, room: PageRoom = UNLIMITED_ROOM
 ) -> AsyncGenerator[tuple[str, object, str]]:
     """Yield each event's name, data and id. Until `ready` the id is empty, so a reconnecting client starts over.
 
@@ -250,12 +256,14 @@ async def _watch_events(
             async with Follower(client, prefix, start) as follower:
                 is_ready = has_begun = start is not None
                 while follower.has_pages:
-                    page = await follower.next_page()
-                    if not has_begun:
-                        has_begun = True
-                        yield "reset", Marker(), ""
-                    if page:
-                        yield "changes", Changes(as_changes(page)), ""
+                    async with room() as charge:
+                        charge(page := await follower.next_page())
+                        if not has_begun:
+                            has_begun = True
+                            yield "reset", Marker(), ""
+                        if page:
+                            yield "changes", Changes(as_changes(page)), ""
+                        del page
                 while True:
                     if follower.changes.unavailable_shards:
                         return  # the other shards' keepalives would hide the outage
@@ -273,6 +281,7 @@ async def _watch_events(
                         Changes(changes),
                         str(step.position) if is_ready else "",
                     )
+                    del step, changes  # a stream that waits holds no events
         start = None
 
 
@@ -327,10 +336,11 @@ async def watch_since(node: FrontEndNode, request: web.Request) -> web.StreamRes
 
     async def events() -> AsyncGenerator[tuple[str, object, str]]:
         with suppress(NoHistory, NotKept, Compacted):
-            async with aclosing(change_pages(node.client, prefix, start, after)) as pages:
+            async with aclosing(change_pages(node.client, prefix, start, after, _room_in(node))) as pages:
                 async for page in pages:
                     id = str(page.version) if page.after is None else f"{page.version}:{quote(page.after)}"
                     yield "changes" if page.changes else "", page, id
+                    del page  # its room is returned
 
     return await node.stream(prefix, events())
 

@@ -500,7 +500,9 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         entries: list[Entry] = []
         folders: list[str] = []
         size, last = 0, None
-        for name, is_folder in walk_folder(self.__keys_for(prefix), prefix, separator, after, reverse=reverse):
+        for name, is_folder in walk_folder(
+            self.__keys_for(prefix), prefix, separator, after, reverse=reverse
+        ):
             if len(entries) + len(folders) == limit or size > PAGE_BYTES:
                 return Listing(tuple(entries), tuple(folders), last, self._version)
             size, last = size + len(name), name
@@ -1186,7 +1188,12 @@ class KeyValue(Machine, emits=[Changed, BulkDeleted]):
         if self.__history is None:
             raise NoHistory
         return PastReader(
-            self.__history, self._items, self.__keys_for(prefix), self._version, self.__is_temporary, self.__range
+            self.__history,
+            self._items,
+            self.__keys_for(prefix),
+            self._version,
+            self.__is_temporary,
+            self.__range,
         )
 
     def __is_temporary(self, key: str) -> bool:

@@ -7,11 +7,12 @@ follows a store's history instead.
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, aclosing, nullcontext, suppress
 from datetime import datetime
+from functools import partial
 from itertools import groupby
-from typing import Self
+from typing import Self, TypeAlias
 
 from raftlog import (
     BlockingClient,
@@ -32,6 +33,10 @@ from statemachines.kv.follower import InitialScan as InitialScan
 PAGE_KEYS = 1_000
 """The max number of keys in one page of the initial scan."""
 _RETRY_SECONDS = 0.5
+
+PageRoom: TypeAlias = Callable[[], AbstractAsyncContextManager[Callable[[object], None]]]
+"""Returns the block in which a node's stream has memory for a page. The block's value charges for the real page."""
+UNLIMITED_ROOM: PageRoom = partial(nullcontext, lambda page: None)
 
 
 class Watch:
@@ -249,7 +254,7 @@ async def watch_since(client: Client, prefix: str, since: int | datetime | Chang
 
 
 async def change_pages(
-    client: Client, prefix: str, start: int | datetime, after: str | None
+    client: Client, prefix: str, start: int | datetime, after: str | None, room: PageRoom = UNLIMITED_ROOM
 ) -> AsyncGenerator[ChangePage]:
     """Yield the changes of `watch_since` in pages, and an empty page every few seconds while no key changes."""
     read = client.at(Level.LINEARIZABLE).call_with_position
@@ -271,23 +276,28 @@ async def change_pages(
             return bool((await read(KeyValue.store_version, prefix))[1].shards)
         return False
 
-    page, position = await read(KeyValue.changes_since, prefix, start, after=after)
+    async with room() as charge:
+        page, position = await read(KeyValue.changes_since, prefix, start, after=after)
+        charge(page)
+        yield page
     follower = None
     try:
         while True:
-            yield page
-            version, after = page.version, page.after
-            if not page.has_more:
+            version, after, has_more = page.version, page.after, page.has_more
+            del page  # its room is returned
+            if not has_more:
                 # Events say when to read again. Changes under other prefixes may have left the history meanwhile.
                 follower = follower or Follower(client, prefix, position)
                 try:
                     while not (step := await follower.next_step()).position.shards:
-                        if new := [each for each in step.events if each.version > version]:
-                            version = new[0].version - 1
+                        if new := [each.version for each in step.events if each.version > version]:
+                            version = new[0] - 1
                             break
+                        del step
                         yield ChangePage((), version, None, False)
                     # After a split, only the versions of the prefix's own shard count.
                     is_outdated = bool(step.position.shards)
+                    del step
                 except StopAsyncIteration:
                     return
                 except Compacted:
@@ -295,10 +305,13 @@ async def change_pages(
                 if is_outdated:
                     await follower.close()
                     follower = None
-            page, now = await read_patiently(version, after)
-            if not client.continues(position, now):
-                raise HistoryChanged(position, now)
-            position = now
+            async with room() as charge:
+                page, now = await read_patiently(version, after)
+                charge(page)
+                if not client.continues(position, now):
+                    raise HistoryChanged(position, now)
+                position = now
+                yield page
     finally:
         if follower is not None:
             await follower.close()

@@ -28,6 +28,13 @@ from raftlog.server.http.routing import (
     raise_if_denied,
     with_named_variant,
 )
+from raftlog.server.http.stream_memory import (
+    AWAITS_ROOM,
+    buffered_bytes,
+    limit_buffers,
+    outbox_of,
+    write_in_pieces,
+)
 from raftlog.server.services.failures import CallFailure, FailureKind, user_code
 from raftlog.server.services.routing import match_events
 from raftlog.server.services.subscriptions import ISOLATED_SECONDS
@@ -77,6 +84,7 @@ def event_routes(machines: HttpMachines) -> Sequence[Route]:
                         batch = await events.batch()
                         chunk = await thread_if_large(approximate_size(batch.events), partial(_format, batch))
                     yield chunk
+                    del batch, chunk  # a stream that waits holds no events
             except StopAsyncIteration:
                 return
             except Compacted as gone:
@@ -109,6 +117,8 @@ async def stream_events(
             if _has_left_node(machine):
                 limit.reschedule(loop.time())
             else:
+                if request.get(AWAITS_ROOM) and machine.is_placed and not limit.expired():
+                    limit.reschedule(loop.time() + seconds)  # ending would restart an initial load
                 timer = loop.call_later(ISOLATED_SECONDS, check_replicas)
 
         timer = loop.call_later(ISOLATED_SECONDS, check_replicas)
@@ -141,6 +151,7 @@ async def stream_events(
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
         response.headers["X-Accel-Buffering"] = "no"  # else nginx holds events back
         await response.prepare(request)
+        limit_buffers(request)
         # On a later error just end the stream: the client reconnects, and then gets the reason.
         clock = loop.time
         serving_at = clock()
@@ -152,7 +163,11 @@ async def stream_events(
                     serving_at = clock()
                 elif clock() - serving_at > ISOLATED_SECONDS:
                     break
-                await response.write(text)
+                async with outbox_of(request, machine.dispatcher.node.watch_memory) as outbox:
+                    # The generator holds the values from which it has made the text.
+                    outbox.charge(2 * len(text) + buffered_bytes(request, text))
+                    await write_in_pieces(request, response, text, outbox)
+                del text
                 try:
                     text = await next_chunk(UNAVAILABLE_SECONDS)
                 except (

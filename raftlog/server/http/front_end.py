@@ -10,7 +10,7 @@
 
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from pkgutil import resolve_name
@@ -53,6 +53,7 @@ from raftlog.server.http.routing import (
     raise_if_denied,
     with_named_variant,
 )
+from raftlog.server.http.stream_memory import room_for_page
 from raftlog.server.services.routing import methods_of
 from raftlog.transport.client.consistency import Level
 from raftlog.util.event_loop import thread_if_large
@@ -159,10 +160,16 @@ class FrontEndNode:
             try:
                 async for event in events:
                     yield await thread_if_large(approximate_size(event), partial(encode, *event))
+                    del event  # a stream that waits holds no events
             finally:
                 await events.aclose()
 
         return await stream_events(*self._request_and_machine, prefix, chunks())
+
+    def _room_for_page(self, max_size: int) -> AbstractAsyncContextManager[Callable[[object], None]]:
+        """Return the block in which a stream may read and yield one page. See `room_for_page`."""
+        request, machine = self._request_and_machine
+        return room_for_page(request, machine.dispatcher.node.watch_memory, max_size)
 
     @property
     def _request_and_machine(self) -> tuple[web.Request, TargetMachine]:

@@ -1,12 +1,9 @@
 """The route `GET /v1/watch/QUERY`, which streams the changing result of a query as server-sent events."""
 
 import asyncio
-import socket
-import sys
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, closing, nullcontext, suppress
+from collections.abc import Sequence
+from contextlib import closing, nullcontext, suppress
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Any, NoReturn
 from weakref import WeakValueDictionary
 
@@ -19,7 +16,7 @@ from raftlog.machine.json_calls import read_words, result_form
 from raftlog.machine.json_form import BadJson
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Refusal, Result, refusal
-from raftlog.node.watch_memory import Outbox, WatchMemory
+from raftlog.node.watch_memory import Outbox
 from raftlog.server.access import AccessRole
 from raftlog.server.http.call_runner import (
     CallOptions,
@@ -38,6 +35,13 @@ from raftlog.server.http.routing import (
     TargetMachine,
     check_query,
     with_named_variant,
+)
+from raftlog.server.http.stream_memory import (
+    PIECE_BYTES,
+    buffered_bytes,
+    limit_buffers,
+    outbox_of,
+    write_in_pieces,
 )
 from raftlog.server.services.failures import CALL_FAILURES, FailureKind, user_code
 from raftlog.transport.client.consistency import Level
@@ -58,13 +62,6 @@ _DEADLINE_SECONDS = 10.0
 """How long a stream waits for its node to reach a quorum again."""
 _NO_ROOM_SECONDS = 10.0
 """How long a stream tries again while its node has no room for its result."""
-_PIECE_BYTES = 32 << 10
-_TLS_BUFFER_BYTES = 2 * _PIECE_BYTES + (64 << 10)
-"""With TLS, a piece may wait in each of two layers, beyond the lower layer's own buffer."""
-_IDLE_BUFFER_BYTES = 1024
-"""What a transport may still hold of an event that counts as sent."""
-_TCP_NOTSENT_LOWAT = 25
-"""Linux's limit of a socket's unsent bytes. Some builds of Python lack the constant."""
 
 
 @dataclass
@@ -128,7 +125,7 @@ class WatchStreams:
     async def _stream(self, request: web.Request, response: web.StreamResponse) -> NoReturn:
         seen, known, arguments = NOTHING, None, tuple[Any, ...]()
         clock, dropped_since = asyncio.get_running_loop().time, None
-        _limit_buffers(request)
+        limit_buffers(request)
         while True:
             # A deployment or a split may have changed the state machine.
             machine, method = find_method(request, self._machines)
@@ -175,44 +172,16 @@ class WatchStreams:
             async with event.lock:
                 if not event.text:
                     # Decoding multiplies a result's size, so large results are decoded one at a time.
-                    async with self._decoding if len(body) > _PIECE_BYTES else nullcontext():
+                    async with self._decoding if len(body) > PIECE_BYTES else nullcontext():
                         event.text = b"data: %b\n\n" % await _render(
                             request, machine, event.method, event.result
                         )
-        async with _outbox_of(request, memory) as outbox:
-            buffered = min(len(event.text), _TLS_BUFFER_BYTES if request.secure else _PIECE_BYTES)
-            if not outbox.hold(buffered, body, event.text):
+        async with outbox_of(request, memory) as outbox:
+            if not outbox.hold(buffered_bytes(request, event.text), body, event.text):
                 return False
             await response.prepare(request)  # only now, so that a first failure sets the status
-            # The transport copies what it cannot send at once, so it gets one piece at a time.
-            for start in range(0, len(event.text), _PIECE_BYTES):
-                await response.write(event.text[start : start + _PIECE_BYTES])
-                await request.writer.drain()
-                outbox.record_progress()
+            await write_in_pieces(request, response, event.text, outbox)
         return True
-
-
-@asynccontextmanager
-async def _outbox_of(request: web.Request, memory: WatchMemory) -> AsyncIterator[Outbox]:
-    """Yield an outbox. If the node ends it, abort the block and the connection, and raise ConnectionResetError."""
-    try:
-        async with asyncio.timeout(None) as lifetime:
-            with closing(Outbox(memory, partial(lifetime.reschedule, 0))) as outbox:
-                yield outbox
-    except TimeoutError:
-        if request.transport is not None:
-            request.transport.abort()
-        raise ConnectionResetError from None
-
-
-def _limit_buffers(request: web.Request) -> None:
-    """Keep the transport and the kernel from queueing megabytes for a reader who has stalled."""
-    if (transport := request.transport) is not None and not transport.is_closing():
-        transport.set_write_buffer_limits(_IDLE_BUFFER_BYTES)
-        if sys.platform == "linux":
-            with suppress(OSError):
-                connection = transport.get_extra_info("socket")
-                connection.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, _PIECE_BYTES)
 
 
 def _read_arguments(request: web.Request, method: Method[..., ..., Any]) -> tuple[Any, ...]:

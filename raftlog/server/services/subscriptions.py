@@ -7,7 +7,7 @@ and `_ShardSubscriber` those of many shards. Both read through an `_EventSource`
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence, Set
-from contextlib import aclosing, suppress
+from contextlib import aclosing, closing, suppress
 from functools import partial
 from typing import Any
 
@@ -25,6 +25,7 @@ from raftlog.machine.split_risks import EVENT_ORDER
 from raftlog.node import Node
 from raftlog.node.applying.event_stream import EventFilter, EventsGone, EventWait
 from raftlog.node.conditions import Condition, Notice
+from raftlog.node.watch_memory import Outbox, Share
 from raftlog.server.access import Permit
 from raftlog.server.services.dispatcher import Forwarder
 from raftlog.server.services.routing import end_of_parent, is_placed, name_of
@@ -46,6 +47,7 @@ from raftlog.transport.client.frames import (
     encode_subscribe_frame,
 )
 from raftlog.transport.client.link import Link, LinkBroken
+from raftlog.transport.client.local_link import LocalLink
 from raftlog.transport.client.pieces import node_end
 from raftlog.transport.struct_codec import BadFrame
 
@@ -65,6 +67,10 @@ _MAX_REQUEST_BYTES = 2 << 20
 """Enough for the longest key as a prefix."""
 _FRAME_BYTES = 256 << 10
 """The bytes of events from which a frame takes no further shard."""
+_SMALL_FRAME_BYTES = 4 << 10
+"""The bytes of events up to which a frame needs no room in `WatchMemory`, so that it never waits for other streams."""
+_FRAME_COPIES = 3
+"""The rows, their encoding, and the frame or a local subscriber's decoded events."""
 _CATCH_UP_SECONDS = 1.0
 """How long a new subscriber waits for group 0 to confirm the list of state machines."""
 _CACHE_SECONDS = 0.5
@@ -115,8 +121,18 @@ class EventService:
 
         Raises:
             BadFrame: the client violates the protocol.
+            LinkBroken: the subscriber has stalled while its memory was needed. It resumes when it reads again.
         """
-        link = node_end(link)
+        try:
+            async with asyncio.timeout(None) as lifetime:
+                with closing(Outbox(self._node.watch_memory, partial(lifetime.reschedule, 0))) as outbox:
+                    await self._serve(node_end(link, outbox.record_progress), outbox, permit, client)
+        except TimeoutError:
+            if not lifetime.expired():
+                raise
+            raise LinkBroken("the subscriber has stopped reading its events") from None
+
+    async def _serve(self, link: Link, outbox: Outbox, permit: Permit | None, client: str) -> None:
         frame = await link.receive()
         if frame is None:
             return
@@ -124,7 +140,7 @@ class EventService:
         has_room = self.subscribers < self.max_subscribers
         self.subscribers += has_room
         try:
-            stream = _Stream(self._node, self._replicas, request, link, permit, self._gateway)
+            stream = _Stream(self._node, self._replicas, request, link, outbox, permit, self._gateway)
             if request.shards:
                 check = partial(self._check_shards, request, has_room)
                 await _ShardSubscriber(stream, check, self._passes).serve()
@@ -308,7 +324,10 @@ class _Replicas:
 
 
 class _Stream:
-    """A subscriber's request and link."""
+    """A subscriber's request and link.
+
+    Invariant: `outbox` is charged for each frame that is not small, until the subscriber has accepted that frame.
+    """
 
     def __init__(
         self,
@@ -316,6 +335,7 @@ class _Stream:
         replicas: _Replicas,
         request: SubscribeFrame,
         link: Link,
+        outbox: Outbox,
         permit: Permit | None,
         gateway: Forwarder | None,
     ) -> None:
@@ -324,6 +344,11 @@ class _Stream:
         self.replicas = replicas
         self.request = request
         self.link = link
+        self.outbox = outbox
+        self._frame_bytes = 0
+        """The bytes of the events that were admitted for the next frame."""
+        self.lacking_bytes = 0
+        """The room for which the stream must wait before it reads again, or 0."""
         self.permit = permit
         self.kinds = tuple(decode_kinds(request.kinds))
         self.time = asyncio.get_running_loop().time
@@ -365,6 +390,37 @@ class _Stream:
     def seconds_to_next_check(self) -> float:
         return POSITION_SECONDS - self.time() % _ROUNDED_TO_SECONDS
 
+    def admit(self, size: int) -> bool:
+        """Return whether the next frame may take this many more bytes of events. If not, call `wait_for_room`."""
+        if (total := self._frame_bytes + size) > _SMALL_FRAME_BYTES:
+            if self.outbox.is_empty and not self.outbox.try_reserve(_FRAME_COPIES * total, Share.EVENTS):
+                self.lacking_bytes = _FRAME_COPIES * size
+                return False
+            self.outbox.charge(_FRAME_COPIES * total)
+        self._frame_bytes = total
+        return True
+
+    async def wait_for_room(self, keep_alive: Callable[[], Awaitable[None]]) -> None:
+        """Reserve the room that `admit` has lacked."""
+        size, self.lacking_bytes = self.lacking_bytes, 0
+        await self.wait_alive(self.outbox.reserve(size, Share.EVENTS), keep_alive)
+
+    async def wait_alive(
+        self, wait: Coroutine[Any, Any, None], keep_alive: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Wait in one of the node's queues.
+
+        Keepalives continue meanwhile, or the subscribers of a busy node would add to its load by reconnecting.
+        """
+        waiting = asyncio.create_task(wait, name="queued subscriber")
+        try:
+            while not waiting.done():
+                await asyncio.wait([waiting], timeout=POSITION_SECONDS / 2)
+                if not waiting.done() and self.is_frame_due(has_advanced=False):
+                    await keep_alive()
+        finally:
+            waiting.cancel()
+
     async def send(self, frame: EventsFrame) -> None:
         """Send a frame with the cluster's id, and with the members if those have changed."""
         self._sent_at = self.time()
@@ -375,7 +431,18 @@ class _Stream:
             members = node.members(group) if node.serves(group) else ()
         changed, self._members = members if members != self._members else (), members
         with_header = msgspec.structs.replace(frame, cluster_id=node.cluster_id, members=changed)
-        await self.link.send(encode_events_frame(with_header))
+        await self.send_encoded(encode_events_frame(with_header))
+
+    async def send_encoded(self, frame: bytes) -> None:
+        """Send a frame, and return its memory once the subscriber has accepted it."""
+        # A reservation may arrive while a keepalive is being sent, and is for the frame after that.
+        is_charged = not self.outbox.is_empty
+        self._frame_bytes = 0
+        await self.link.send(frame)
+        if is_charged:
+            if isinstance(self.link, LocalLink):  # the subscriber's copy is in this node's memory too
+                await self.link.drain()
+            self.outbox.clear()
 
 
 class _EventSource:
@@ -398,7 +465,10 @@ class _EventSource:
         self.last_serving_at = stream.time()
 
     async def read(self) -> ShardEvents | None:
-        """Return the next matching events and advance, or return a refusal. Return None if there is nothing new."""
+        """Return the next matching events and advance, or return a refusal. Return None if there is nothing new.
+
+        If the stream has no room for the events, the result has none, and the position stays.
+        """
         if (refusal := self.ending() or self.redirection()) is not None:
             return refusal
         try:
@@ -423,6 +493,8 @@ class _EventSource:
                 )
             except CallError as error:
                 return self._refuse(f"a new shard cannot be asked for erased values: {error}", elsewhere=True)
+        if not self._stream.admit(_size_of(rows)):
+            return ShardEvents(self.group, self.position)
         self.position = batch.end
         return ShardEvents(self.group, batch.end, rows)
 
@@ -507,9 +579,12 @@ class _Subscriber:
                 )
             elif part.refusal:
                 return part
+            elif self._stream.lacking_bytes:
+                await self._stream.wait_for_room(partial(self._send, part))
             else:
                 if part.events or self._position_due(part.next):
                     await self._send(part)
+                del part  # its memory is returned
                 await asyncio.sleep(0)  # many events that are filtered out must not hold up the node
 
     def _position_due(self, position: Position) -> bool:
@@ -532,7 +607,7 @@ class _Subscriber:
 
 async def _relay(stream: _Stream, gateway: Forwarder, group: GroupId) -> None:
     """Pass on the leader's events in place of a standby, whose subscriber may know no other node."""
-    node, link, permit = stream.node, stream.link, stream.permit
+    node, permit = stream.node, stream.permit
     name, leader = machine_name_in(name_of(node, group)), node.leader(group)
     request = msgspec.structs.replace(stream.request, group=group, machine="", emitter_of=())
 
@@ -543,7 +618,9 @@ async def _relay(stream: _Stream, gateway: Forwarder, group: GroupId) -> None:
                     if permit is not None and (denial := permit.why_events_denied(name, request.prefix)):
                         await stream.send(EventsFrame(group=group, next=request.start, refusal=denial))
                         return
-                    await link.send(frame)
+                    if not stream.admit(len(frame)):
+                        return  # the subscriber resumes, and the frame must not wait outside the account
+                    await stream.send_encoded(frame)
 
     await stream.run(pass_frames(), stream.wait_for_close())
 
@@ -618,8 +695,9 @@ class _ShardSubscriber:
                     check_at = stream.time() + stream.seconds_to_next_check()
                     self._check_shards()
                 if self._parts or (is_checked and stream.is_frame_due(has_advanced=False)):
-                    parts, self._parts = self._parts, []
-                    await stream.send(EventsFrame(shards=encode_shard_events(parts)))
+                    await self._send_parts()
+                if stream.lacking_bytes:
+                    await stream.wait_for_room(self._keep_alive)
                 if self._readable or not self._sources or not self._requests.empty():
                     continue
                 timer = loop.call_at(check_at, self._work.set)
@@ -628,11 +706,15 @@ class _ShardSubscriber:
                 finally:
                     timer.cancel()
 
-    async def _wait_for_pass(self) -> None:
-        """Wait in the node's queue. Hundreds of subscribers wake at once, and would delay Raft by seconds.
+    async def _send_parts(self) -> None:
+        parts, self._parts = self._parts, []
+        await self._stream.send(EventsFrame(shards=encode_shard_events(parts)))
 
-        Keepalives continue meanwhile, or the subscribers of a busy node would add to its load by reconnecting.
-        """
+    async def _keep_alive(self) -> None:
+        await self._stream.send(EventsFrame(shards=encode_shard_events(())))
+
+    async def _wait_for_pass(self) -> None:
+        """Wait in the node's queue. Hundreds of subscribers wake at once, and would delay Raft by seconds."""
 
         async def wait() -> None:
             async with self._passes:
@@ -641,17 +723,10 @@ class _ShardSubscriber:
                 if is_queued and (step := self._stream.time() - began) > _BUSY_STEP_SECONDS:
                     await asyncio.sleep(min(2 * step, _MAX_PAUSE_SECONDS))
 
-        if not (is_queued := self._passes.locked()):
+        if is_queued := self._passes.locked():
+            await self._stream.wait_alive(wait(), self._keep_alive)
+        else:
             await wait()
-            return
-        waiting = asyncio.create_task(wait(), name="turn of a subscriber")
-        try:
-            while not waiting.done():
-                await asyncio.wait([waiting], timeout=POSITION_SECONDS / 2)
-                if not waiting.done() and self._stream.is_frame_due(has_advanced=False):
-                    await self._stream.send(EventsFrame(shards=encode_shard_events(())))
-        finally:
-            waiting.cancel()
 
     async def _add_shards(self, encoded: bytes) -> None:
         rows = decode_shard_starts(encoded)
@@ -681,6 +756,9 @@ class _ShardSubscriber:
                     self._add_part(ShardEvents(source.group, source.position))
             elif part.refusal:
                 self._drop(part)
+            elif self._stream.lacking_bytes:
+                self._readable.appendleft(source)
+                return
             else:
                 self._readable.append(source)
                 if part.events or source.group not in self._sent_positions:

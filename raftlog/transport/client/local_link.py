@@ -13,7 +13,7 @@ from raftlog.transport.client.link import Dialer, Link, LinkBroken, Purpose
 from raftlog.transport.struct_codec import BadFrame
 
 _WINDOW, _WINDOW_BYTES = 16, 256 << 10
-"""The unread frames, and their bytes, at which `send` waits. Each stalled event stream of the HTTP port holds this."""
+"""The unread frames, and their bytes, at which `send` waits."""
 
 
 class _Direction:
@@ -22,6 +22,8 @@ class _Direction:
     def __init__(self) -> None:
         self.frames: deque[bytes] = deque()
         self.is_closed = False
+        self.is_drained = asyncio.Event()
+        """Set once the receiver has asked for a frame beyond the last, or the link has closed."""
         self.wake_receiver = asyncio.Event()
         """Wakes the receiving end, which may wait for a frame here, or for room in the opposite direction."""
 
@@ -54,12 +56,18 @@ class LocalLink:
         if outgoing.is_closed:
             raise LinkBroken("the connection was closed")
         outgoing.frames.append(frame)
+        outgoing.is_drained.clear()
         outgoing.wake_receiver.set()
+
+    async def drain(self) -> None:
+        """Wait until the other end has come back for more after the last frame, and so has finished with all frames."""
+        await self._outgoing.is_drained.wait()
 
     async def receive(self) -> bytes | None:
         while not self._incoming.frames:
             if self._incoming.is_closed:
                 return None
+            self._incoming.is_drained.set()
             await self._wait_for_change()
         self._outgoing.wake_receiver.set()
         return self._incoming.frames.popleft()
@@ -67,6 +75,7 @@ class LocalLink:
     async def close(self) -> None:
         for direction in (self._incoming, self._outgoing):
             direction.is_closed = True
+            direction.is_drained.set()
             direction.wake_receiver.set()
 
     async def _wait_for_change(self) -> None:

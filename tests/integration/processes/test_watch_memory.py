@@ -1,4 +1,4 @@
-"""A node full of watches, or of stalled watchers, stays within the manual's memory. `-s` shows the peaks."""
+"""A node full of watches, or of stalled readers, stays within the manual's memory. `-s` shows the peaks."""
 
 import asyncio
 import re
@@ -7,11 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from raftlog import Client
+from raftlog import NOW, Client
 from raftlog.admin.local_cluster import LocalCluster
+from raftlog.transport.client.frames import SubscribeFrame, encode_subscribe_frame
 from raftlog.transport.client.grpc_link import GrpcDialer
+from raftlog.transport.client.link import Purpose, close_quickly
 from raftlog.transport.client.pieces import ClientEnd
 from raftlog.transport.client.watching import MAX_WATCHES
+from statemachines.kv import Changed, HistoryLimits, KeyValue
 from tests.raftlog.server.http.support import stalled_reader
 from tests.support.inbox import LOOKUPS, Inbox
 from tests.support.polling import until
@@ -21,6 +24,7 @@ pytestmark = [pytest.mark.accept, pytest.mark.real, pytest.mark.linux]
 
 LIMIT_MIB, STEP = 500, 500
 RESULT_BYTES = 900_000
+STREAMS, WRITES, VALUE = 300, 24, b"x" * 200_000
 
 
 def peak_mib(cluster: LocalCluster) -> int:
@@ -101,4 +105,39 @@ async def test_stalled_watchers_fit_and_keep_nobody_out(tmp_path: Path, watchers
                 await client.call(Stock.put, "tea", count)
                 assert int(await watch.get()) == count
         print(f"{watchers}: {before} MiB without watches, and a peak of {peak_mib(cluster)} MiB")  # noqa: T201
+        assert peak_mib(cluster) <= LIMIT_MIB
+
+
+@pytest.mark.parametrize(
+    "stream", ["/kv-watch", "/kv-watch?from=now", "/v1/events?from=now", "/kv-changes?since=", "gRPC"]
+)
+async def test_stalled_event_streams_fit_and_keep_nobody_out(tmp_path: Path, stream: str) -> None:
+    async with (
+        LocalCluster(tmp_path / "cluster", nodes=1, http_port=0) as cluster,
+        Client(cluster.addresses, deadline=600) as client,
+        AsyncExitStack() as stack,
+    ):
+        await cluster.until_serving()
+        await client.call(KeyValue.keep_history, HistoryLimits())
+        for number in range(8):
+            version = await client.call(KeyValue.put, f"old {number}", VALUE)
+        before, [address] = peak_mib(cluster), cluster.addresses
+        if stream == "gRPC":
+            _, end = await client.call_with_position(KeyValue.count)
+            stack.push_async_callback((dialer := GrpcDialer(timeout=60)).close)
+            request = encode_subscribe_frame(SubscribeFrame(start=end.in_history("")))
+            for _ in range(STREAMS):
+                link = ClientEnd(await dialer.dial(address, Purpose.EVENTS), Purpose.EVENTS)
+                stack.push_async_callback(close_quickly, link)
+                await link.send(request)
+        else:
+            path = f"{stream}{version}" if stream.endswith("=") else stream
+            host = cluster.urls[0].removeprefix("http://")
+            for reader in await asyncio.gather(*(stalled_reader(host, path) for _ in range(STREAMS))):
+                stack.enter_context(reader)
+        async with client.subscribe(Changed, start=NOW) as changes:
+            for number in range(WRITES):
+                await client.call(KeyValue.put, f"new {number % 8}", VALUE)
+                assert (await anext(changes)).key == f"new {number % 8}"
+        print(f"{stream}: {before} MiB without streams, and a peak of {peak_mib(cluster)} MiB")  # noqa: T201
         assert peak_mib(cluster) <= LIMIT_MIB

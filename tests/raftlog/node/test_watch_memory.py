@@ -1,6 +1,10 @@
 """`WatchMemory` and `Outbox`: the account of unsent results."""
 
-from raftlog.node.watch_memory import MAX_BYTES, MAX_UNSENT_BYTES, STALL_TIME, Outbox, WatchMemory
+import asyncio
+
+import pytest
+
+from raftlog.node.watch_memory import MAX_BYTES, MAX_UNSENT_BYTES, STALL_TIME, Outbox, Share, WatchMemory
 
 
 def test_a_shared_buffer_counts_once_until_its_last_holder_lets_go():
@@ -47,3 +51,26 @@ def test_a_result_above_the_limit_is_sent_alone():
     memory = WatchMemory(lambda: 0)
     assert Outbox(memory).hold(MAX_UNSENT_BYTES + 1)
     assert not Outbox(memory).hold(1)
+
+
+@pytest.mark.virtual_time
+async def test_long_loads_and_events_cannot_keep_each_other_out():
+    memory, size, served = WatchMemory(lambda: 0), MAX_UNSENT_BYTES // 20, []
+
+    async def stream(share):
+        while True:
+            outbox = Outbox(memory)
+            await outbox.reserve(size, share)
+            assert memory.unsent <= MAX_UNSENT_BYTES * share.value
+            served.append(share)
+            await asyncio.sleep(1 + len(served) % 7 / 10)
+            outbox.close()
+
+    streams = [asyncio.create_task(stream(share)) for share in (Share.PAGES, Share.EVENTS) for _ in range(40)]
+    await asyncio.sleep(5)
+    served.clear()
+    await asyncio.sleep(5)
+    assert set(served) == set(Share)
+    for task in streams:
+        task.cancel()
+    await asyncio.wait(streams)

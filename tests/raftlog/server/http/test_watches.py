@@ -7,9 +7,11 @@ from contextlib import ExitStack, suppress
 import aiohttp
 import pytest
 
+from raftlog import Client
 from raftlog.core.ids import META_GROUP
 from raftlog.node import watch_memory
 from raftlog.server.http import watches
+from statemachines.kv import HistoryLimits, KeyValue
 from tests.raftlog.server.http.support import served, stalled_reader
 from tests.support.polling import until
 from tests.support.servers import HERE, member
@@ -128,3 +130,29 @@ async def test_a_watch_is_rejected_while_others_fill_the_memory(tmp_path, monkey
         monkeypatch.setattr(watches, "_NO_ROOM_SECONDS", 0)
         async with http.get(f"http://{server.http_address}{LABEL}") as response:
             assert (response.status, "still being sent" in await response.text()) == (503, True)
+
+
+@pytest.mark.linux
+@pytest.mark.parametrize("path", ["/kv-watch", "/kv-changes?since=1", "/v1/events"])
+async def test_a_stalled_event_stream_is_ended_and_the_next_loads_once(tmp_path, monkeypatch, path):
+    monkeypatch.setattr(watch_memory, "STALL_TIME", 0)
+    monkeypatch.setattr(watch_memory, "MAX_UNSENT_BYTES", SIZE)
+    async with (
+        member(tmp_path, KeyValue, http=HERE) as server,
+        Client([str(server.address)], deadline=60) as client,
+        aiohttp.ClientSession() as http,
+    ):
+        memory = server.node.watch_memory
+        await client.call(KeyValue.keep_history, HistoryLimits())
+        await client.call(KeyValue.put, "first", b"")
+        for key in ("a", "b", "c", "last"):
+            await client.call(KeyValue.put, key, bytes(400_000))
+        with await stalled_reader(server.http_address, path):
+            await until(lambda: memory.unsent > SIZE, timeout=60)
+            async with http.get(f"http://{server.http_address}{path}") as stream:
+                text = b""
+                while b'"key":"last"' not in text:
+                    text += (data := await stream.content.readany())
+                    assert data, "the stream has ended"
+                assert text.count(b'"key":"a"') == 1
+        await until(lambda: memory.unsent == 0, timeout=60)

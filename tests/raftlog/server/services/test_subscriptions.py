@@ -1,9 +1,10 @@
 """The reasons for which a node refuses or ends a subscription to events."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
+from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -11,19 +12,25 @@ import pytest
 from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import ClusterId, GroupId
 from raftlog.machine.directory import MachineDirectory, ServedMachine
-from raftlog.machine.event import Emitted, Position
+from raftlog.machine.event import BEGINNING, Emitted, Position
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.node import watch_memory
 from raftlog.node.applying.event_stream import EventStream
+from raftlog.node.watch_memory import WatchMemory
 from raftlog.server.services import EventService
 from raftlog.transport.client.frames import (
     EventsFrame,
     SubscribeFrame,
     decode_events,
     decode_events_frame,
+    decode_shard_events,
+    encode_rows,
     encode_subscribe_frame,
 )
+from raftlog.transport.client.link import LinkBroken
+from raftlog.transport.client.local_link import LocalLink
 from raftlog.transport.struct_codec import BadFrame
-from tests.raftlog.node.applying.support import StreamProcess
+from tests.raftlog.node.applying.support import StreamProcess, events_of_entry
 from tests.raftlog.server.services.memory_link import MemoryConnection
 
 pytestmark = pytest.mark.virtual_time
@@ -36,6 +43,7 @@ class EmittingNode:
 
     def __init__(self, events: EventStream) -> None:
         self.emitted = events
+        self.watch_memory = WatchMemory(lambda: round(asyncio.get_running_loop().time() * 1e6))
         self.doubts = False
         self.follows = True
         self.machines = self
@@ -119,6 +127,41 @@ async def test_a_subscriber_beyond_the_limit_is_redirected_until_another_leaves(
         await first.client.close()
         await asyncio.sleep(0.1)
         assert (await receive_frame(await clients.subscribe(SubscribeFrame()))).refusal == ""
+
+
+@pytest.mark.parametrize("of_shards", [False, True])
+@pytest.mark.parametrize("is_local", [False, True])
+async def test_a_subscriber_waits_for_the_memory_of_a_stalled_one_and_misses_nothing(
+    is_local: bool, of_shards: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def subscribe() -> tuple[asyncio.Task[None], Any]:
+        connection = MemoryConnection(room=1)
+        client, served = LocalLink.pair() if is_local else (connection.client, connection.node)
+        shards = encode_rows([(GroupId(0), BEGINNING)]) if of_shards else b""
+        await client.send(encode_subscribe_frame(SubscribeFrame(shards=shards)))
+        return asyncio.create_task(service.serve_link(served)), client
+
+    monkeypatch.setattr(watch_memory, "MAX_UNSENT_BYTES", 20_000)
+    async with event_service() as (emitter, node, _):
+        service = EventService(emitter)
+        stalled, _ = await subscribe()
+        await asyncio.sleep(0.1)
+        node.apply(1, 2, size=3000)
+        await asyncio.sleep(0.1)
+        assert emitter.watch_memory.unsent > 18_000
+        healthy, link = await subscribe()
+        frames: list[Sequence[Emitted]] = []
+        while not any(frames):
+            frame = decode_events_frame(await link.receive())
+            parts = decode_shard_events(frame.shards) if of_shards else ()
+            frames.append([*decode_events(frame.events), *(row for part in parts for row in part.events)])
+        assert not frames[0], "a keepalive shows that the node is alive"
+        assert frames[-1] == [row for index in (1, 2) for row in events_of_entry(index, 3000)]
+        with pytest.raises(LinkBroken, match="stopped reading"):
+            await stalled
+        await link.close()
+        await healthy
+        assert emitter.watch_memory.unsent == 0
 
 
 async def test_events_of_a_state_in_doubt_are_not_sent() -> None:
