@@ -77,7 +77,7 @@ class Batch[E: AnyEvent](msgspec.Struct, frozen=True):
 class Subscription[E: AnyEvent]:
     """An async iterator over committed events, each delivered once and in log order.
 
-    Events are read only while the subscriber waits for one, so a slow subscriber delays nobody else. Waiting has no
+    Events are read only while the subscriber waits for one, so a slow subscriber delays no command. Waiting has no
     deadline, and cancelling a wait loses no events.
 
     A command's events are delivered once its whole entry is applied, and a retried command emits nothing new. A node

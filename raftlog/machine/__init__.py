@@ -7,7 +7,7 @@ Writing a state machine:
 - `reserved_names`: the helpers and attributes of a class that shadow what raftlog uses.
 - `tracking`: the write barrier, which makes every call a transaction on live attributes.
 - `atomic`: `Table`, whose rows are bytes between calls.
-- `errors`, `event`, `timer_requests`: declared errors, events and timers.
+- `errors`, `event`, `timer_requests`, `timer_names`: declared errors, events and timers.
 - `handler`: functions that receive events on the leader.
 - `protocols`, `local_failure`: optional interfaces, such as for state that lives in files.
 

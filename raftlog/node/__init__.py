@@ -19,7 +19,7 @@ entry is committed, `ApplyQueue` applies it, and `ProposalQueue` delivers each r
 - `calls/`, `rejection_types`: pending commands and reads, and the reasons to reject them.
 - `applying/`, `state_comparison`: running the state machine, and comparing its state with other replicas.
 - `results/`, `digest_budget`: comparing a replay with recorded results.
-- `watch_memory`: the memory that all watched queries share.
+- `watch_memory`: the memory that all watched queries and event streams share.
 - `snapshots/`, `replay/`: taking and fetching snapshots.
 - `membership/`: leadership transfer, and this node's joining and removal.
 - `membership_sync`: keeps the members of every other group equal to those of group 0.

@@ -133,7 +133,8 @@ class Outbox:
             while not self._reserve_now(size, share):
                 memory._freed.clear()
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(memory._freed.wait(), _STALL_CHECK_SECONDS)
+                    async with asyncio.timeout(_STALL_CHECK_SECONDS):
+                        await memory._freed.wait()
 
     def _reserve_now(self, size: int, share: Share) -> bool:
         memory = self._memory

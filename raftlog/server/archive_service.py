@@ -308,7 +308,8 @@ def _why_no_export(node: Node, group: GroupId) -> str:
 
 async def _is_confirmed_soon(replica: Replica) -> bool:
     with suppress(TimeoutError):
-        return await asyncio.wait_for(replica.state.confirmation(), _CONFIRMATION_SECONDS)
+        async with asyncio.timeout(_CONFIRMATION_SECONDS):
+            return await replica.state.confirmation()
     return False
 
 

@@ -48,7 +48,7 @@ from statemachines.kv import (
 from statemachines.kv.follower import Follower, as_changes
 from statemachines.kv.moments import parse_moment
 from statemachines.kv.values import PAGE_BYTES
-from statemachines.kv.watch import UNLIMITED_ROOM, PageRoom, change_pages
+from statemachines.kv.watch import PageRoom, change_pages, unlimited_room
 
 _ENTITY_TAG = re.compile(r'[ \t,]*(?:(W/)?"([^"]*)"|([0-9]+))[ \t]*(?:,[ \t,]*|\Z)')
 """One item of a list of entity tags. A bare number counts too, as a shell strips unescaped quotes."""
@@ -245,7 +245,7 @@ def _room_in(node: FrontEndNode) -> PageRoom:
 
 
 async def _watch_events(
-    client: Client, prefix: str, start: Position | Now | None, room: PageRoom = UNLIMITED_ROOM
+    client: Client, prefix: str, start: Position | Now | None, room: PageRoom = unlimited_room
 ) -> AsyncGenerator[tuple[str, object, str]]:
     """Yield each event's name, data and id. Until `ready` the id is empty, so a reconnecting client starts over.
 

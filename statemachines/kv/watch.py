@@ -10,7 +10,6 @@ from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, aclosing, nullcontext, suppress
 from datetime import datetime
-from functools import partial
 from itertools import groupby
 from typing import Self, TypeAlias
 
@@ -36,7 +35,10 @@ _RETRY_SECONDS = 0.5
 
 PageRoom: TypeAlias = Callable[[], AbstractAsyncContextManager[Callable[[object], None]]]
 """Returns the block in which a node's stream has memory for a page. The block's value charges for the real page."""
-UNLIMITED_ROOM: PageRoom = partial(nullcontext, lambda page: None)
+
+
+def unlimited_room() -> AbstractAsyncContextManager[Callable[[object], None]]:
+    return nullcontext(lambda page: None)
 
 
 class Watch:
@@ -254,7 +256,7 @@ async def watch_since(client: Client, prefix: str, since: int | datetime | Chang
 
 
 async def change_pages(
-    client: Client, prefix: str, start: int | datetime, after: str | None, room: PageRoom = UNLIMITED_ROOM
+    client: Client, prefix: str, start: int | datetime, after: str | None, room: PageRoom = unlimited_room
 ) -> AsyncGenerator[ChangePage]:
     """Yield the changes of `watch_since` in pages, and an empty page every few seconds while no key changes."""
     read = client.at(Level.LINEARIZABLE).call_with_position

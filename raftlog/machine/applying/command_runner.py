@@ -206,7 +206,7 @@ class CommandRunner:
         new._requires_secret = old._requires_secret
         new._is_timer_held = self._is_timer_held
         if issubclass(cls := unwrapped_class(type(machine)), Machine) and has_unrelated_bases(cls):
-            names = TimerNames(cls, lambda name: self.tables.timers.call_of(name), self._takes_effect)
+            names = TimerNames(cls, self._stored_timer_call, self._takes_effect)
             new._check_timer_name = names.check
         self.tables.shard_identity.attach(machine, self.context)
         self.context._secret = self.tables.secrets.secret
@@ -515,6 +515,9 @@ class CommandRunner:
         if self.context.level >= HOLDS_RESTORED_TIMERS:
             shared = getattr(unwrapped_class(type(self.machine)), "_raftlog_shared_timers", ())
             self.tables.timers.hold(self.context.index, shared)
+
+    def _stored_timer_call(self, name: str) -> bytes | None:
+        return self.tables.timers.call_of(name)
 
     def _is_timer_held(self, name: str) -> bool:
         """Return whether a timer waits for an operator at the running command's place in the log."""

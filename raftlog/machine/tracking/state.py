@@ -83,7 +83,7 @@ class TrackedState:
         self._is_query = False
         self._shard: ShardNumbers | None = None
         self.lookup_rule: tuple[ShardNumbers, Callable[..., bool]] | None = None
-        """In a shard: its numbers, and whether an encoded call, with its context, must fail if it misses a foreign key."""
+        """In a shard: its numbers, and whether a call and its context must fail on missing a foreign key."""
         self.lookup_scope: LookupScope | None = None
         self._commit: Commit | None = None
         self.vetoes: list[Callable[[], None]] = []

@@ -6,6 +6,7 @@
 - `access_guard`: checks of role, origin and host name.
 - `call_runner`: passes a request's call to the dispatcher, with its deadline, level and idempotency key.
 - `calls`, `watches`, `events`, `metrics`, `openapi`: the built-in routes.
+- `stream_memory`: keeps the routes that stream within the node's memory.
 - `openapi_v1`: the description of `/v1` and of the routes of front ends.
 - `front_end`: routes that state machines define themselves.
 

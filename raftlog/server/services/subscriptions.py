@@ -123,8 +123,9 @@ class EventService:
             BadFrame: the client violates the protocol.
             LinkBroken: the subscriber has stalled while its memory was needed. It resumes when it reads again.
         """
+        lifetime = asyncio.timeout(None)
         try:
-            async with asyncio.timeout(None) as lifetime:
+            async with lifetime:
                 with closing(Outbox(self._node.watch_memory, partial(lifetime.reschedule, 0))) as outbox:
                     await self._serve(node_end(link, outbox.record_progress), outbox, permit, client)
         except TimeoutError:

@@ -25,6 +25,8 @@ pytestmark = [pytest.mark.accept, pytest.mark.real, pytest.mark.linux]
 LIMIT_MIB, STEP = 500, 500
 RESULT_BYTES = 900_000
 STREAMS, WRITES, VALUE = 300, 24, b"x" * 200_000
+BURST = 50
+"""The streams that connect at once. More could overflow the port's backlog."""
 
 
 def peak_mib(cluster: LocalCluster) -> int:
@@ -133,8 +135,9 @@ async def test_stalled_event_streams_fit_and_keep_nobody_out(tmp_path: Path, str
         else:
             path = f"{stream}{version}" if stream.endswith("=") else stream
             host = cluster.urls[0].removeprefix("http://")
-            for reader in await asyncio.gather(*(stalled_reader(host, path) for _ in range(STREAMS))):
-                stack.enter_context(reader)
+            for _ in range(STREAMS // BURST):
+                for reader in await asyncio.gather(*(stalled_reader(host, path) for _ in range(BURST))):
+                    stack.enter_context(reader)
         async with client.subscribe(Changed, start=NOW) as changes:
             for number in range(WRITES):
                 await client.call(KeyValue.put, f"new {number % 8}", VALUE)

@@ -139,10 +139,11 @@ async def test_a_subscriber_waits_for_the_memory_of_a_stalled_one_and_misses_not
         client, served = LocalLink.pair() if is_local else (connection.client, connection.node)
         shards = encode_rows([(GroupId(0), BEGINNING)]) if of_shards else b""
         await client.send(encode_subscribe_frame(SubscribeFrame(shards=shards)))
-        return asyncio.create_task(service.serve_link(served)), client
+        clients.served.append(task := asyncio.create_task(service.serve_link(served)))
+        return task, client
 
     monkeypatch.setattr(watch_memory, "MAX_UNSENT_BYTES", 20_000)
-    async with event_service() as (emitter, node, _):
+    async with event_service() as (emitter, node, clients):
         service = EventService(emitter)
         stalled, _ = await subscribe()
         await asyncio.sleep(0.1)
