@@ -62,8 +62,9 @@ from raftlog.machine.state_machine import (
     Context,
     StateMachine,
 )
+from raftlog.machine.timer_names import TimerNames, has_unrelated_bases
 from raftlog.machine.timer_requests import KeptTimerChange, TimerChange, stored_name
-from raftlog.machine.typed_machine import NO_MATCHING_METHOD
+from raftlog.machine.typed_machine import NO_MATCHING_METHOD, Machine
 from raftlog.machine.undo import Undo
 from raftlog.machine.value_encoders import max_result_level
 from raftlog.past.default_dicts import DefaultDicts
@@ -204,6 +205,9 @@ class CommandRunner:
         new.index, new.log_time, new.left_out = old.index, old.log_time, old.left_out
         new._requires_secret = old._requires_secret
         new._is_timer_held = self._is_timer_held
+        if issubclass(cls := unwrapped_class(type(machine)), Machine) and has_unrelated_bases(cls):
+            names = TimerNames(cls, self._stored_timer_call, self._takes_effect)
+            new._check_timer_name = names.check
         self.tables.shard_identity.attach(machine, self.context)
         self.context._secret = self.tables.secrets.secret
         self.set_level(level)
@@ -420,7 +424,7 @@ class CommandRunner:
             return result
         if ordinal in self.skips:  # the timer is removed all the same, or it would be proposed again
             return SKIPPED
-        self.context.version = timer.version
+        self.context.version, self.context._is_local_timer = timer.version, timer.is_local
         limit = self.context.table_limit
         if self.context.level < TIMERS_WAIT_FOR_SPACE:
             self.context.table_limit = 0
@@ -434,7 +438,7 @@ class CommandRunner:
             self._fail_timer(timer, error)
             return FAULT
         finally:
-            self.context.table_limit = limit
+            self.context.table_limit, self.context._is_local_timer = limit, False
         if result.kind is Kind.BAD_COMMAND:
             self._fail_timer(timer, TypeError(self.machine.check(timer.call) or "it is no command"))
         elif limit and self.context.level >= TIMERS_WAIT_FOR_SPACE and lacks_space(result):
@@ -511,6 +515,9 @@ class CommandRunner:
         if self.context.level >= HOLDS_RESTORED_TIMERS:
             shared = getattr(unwrapped_class(type(self.machine)), "_raftlog_shared_timers", ())
             self.tables.timers.hold(self.context.index, shared)
+
+    def _stored_timer_call(self, name: str) -> bytes | None:
+        return self.tables.timers.call_of(name)
 
     def _is_timer_held(self, name: str) -> bool:
         """Return whether a timer waits for an operator at the running command's place in the log."""
