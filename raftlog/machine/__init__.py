@@ -37,5 +37,6 @@ Running a state machine:
 - `applying`: applies committed entries and answers queries.
 - `saving`: serializes the state into snapshots.
 - `stored_values`: finds what another class would lose or change of the stored values.
+- `approvals`: the IDs by which an operator approves some of those losses.
 - `taking_over`, `dividing`: carry a state into new code, or into the children of a split.
 """

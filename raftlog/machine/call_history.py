@@ -38,8 +38,8 @@ class _History(msgspec.Struct):
     """The signatures of the code in force, by the names and aliases of its methods."""
     former_results: list[str] = []
     """The paths in results that only other codes had. Going back keeps them, as it keeps the remembered results."""
-    accepts_loss: bool = False
-    """Whether an operator has approved what the code in force loses."""
+    approved_timers: list[str] = []
+    """The commands whose pending timers the migration to the code in force may misread, as an operator has approved."""
 
 
 def call_history(
@@ -48,7 +48,7 @@ def call_history(
     before: Deployment | None,
     catalog: bytes,
     *,
-    accepts_loss: bool = False,
+    approved_timers: Collection[str] = (),
 ) -> StoredNames:
     """Return the history for a switch from `before` to `code`, whose class is `machine`.
 
@@ -78,7 +78,7 @@ def call_history(
         former |= _result_paths(predecessor)
         predecessor = predecessor._predecessor
     signatures = {name: call.signature_hash for name, call in calls.items()}
-    history = _History(sorted(paths), codes, signatures, sorted(former - paths), accepts_loss)
+    history = _History(sorted(paths), codes, signatures, sorted(former - paths), sorted(approved_timers))
     return ((_LABEL, (("", msgspec.json.encode(history).decode()),)),)
 
 
@@ -93,9 +93,9 @@ def signature_in_force(deployment: Deployment | None, name: str) -> int | None:
     return (_history_in(deployment) or _History()).signatures.get(name)
 
 
-def is_loss_approved(deployment: Deployment) -> bool:
-    """Return whether an operator has approved what the code in force loses."""
-    return (_history_in(deployment) or _History()).accepts_loss
+def timers_approved_in(deployment: Deployment) -> list[str]:
+    """Return the commands whose pending timers the migration to the code in force may misread."""
+    return (_history_in(deployment) or _History()).approved_timers
 
 
 def would_misread(machine: StateMachine, deployment: Deployment | None, call: bytes, result: bytes) -> bool:

@@ -8,13 +8,15 @@ from collections.abc import Iterable, Iterator
 from functools import cache
 from typing import Final
 
+from raftlog.machine.approvals import Approved
 from raftlog.machine.builtin.timer_table import Timer
 from raftlog.machine.call_layout import compare, outline_of
 from raftlog.machine.handler import handlers_of
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.typed_machine import Machine, method_name_in
+from raftlog.machine.stored_values.changes import Change, Kind
+from raftlog.machine.typed_machine import Machine, machine_methods, method_name_in
 from raftlog.machine.values.type_tree import type_tree
 from raftlog.util.text import describe_error
 
@@ -48,7 +50,20 @@ def misread_timers(
             )
         if reason:
             reported.add(name)
-            yield f"a pending timer of {name} would not fit version {new.version}: {reason}"
+            yield f"{_timer_of(name)} would not fit version {new.version}: {reason}"
+
+
+def approved_timers(newest: type[StateMachine], approved: Approved) -> list[str]:
+    """Return the commands of a class's predecessors whose timers may be misread, by an operator's approval."""
+    names, old = set[str](), unwrapped_class(newest)._predecessor
+    while old is not None and issubclass(old, Machine):
+        names.update(name for method in machine_methods(old).values() for name in method.call.ids)
+        old = old._predecessor
+    return sorted(name for name in names if Change(Kind.UNCONVERTED, _timer_of(name)).digest in approved)
+
+
+def _timer_of(command: str) -> str:
+    return f"a pending timer of {command}"
 
 
 def misread_events(running: type[StateMachine], newest: type[StateMachine]) -> Iterator[str]:

@@ -11,6 +11,7 @@ from raftlog.core.deployment import Code
 from raftlog.core.entry import Entry
 from raftlog.core.ids import GroupId, Index
 from raftlog.machine.applying.faults import OldCodeUnusable
+from raftlog.machine.approvals import Approved
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import USER_ERRORS
@@ -48,7 +49,11 @@ class Codes(Protocol):
         ...
 
     def is_accepted(self, code: Code) -> bool:
-        """Return whether the operator lets this code take over, even with a loss or after an unverified replay."""
+        """Return whether the operator lets this code take over even after an unverified replay."""
+        ...
+
+    def approved_losses(self, code: Code) -> Approved:
+        """Return the losses with which the operator lets this code take over."""
         ...
 
     async def open(self, setup: Setup) -> Helper:
@@ -74,6 +79,9 @@ class NoCodes:
 
     def is_accepted(self, code: Code) -> bool:
         return False
+
+    def approved_losses(self, code: Code) -> Approved:
+        return frozenset()
 
     async def open(self, setup: Setup) -> Helper:
         raise OldCodeUnusable("this node keeps no sources")

@@ -325,9 +325,12 @@ class UpgradeCheck:
         self._skipped_checks.report(name, cause, self.group)
 
     def rejection(
-        self, difference: str, name: str, remedy: str = "", *, is_behavior: bool = False
+        self, difference: str, name: str, remedy: str = "", *, is_behavior: bool = False, approval: str = ""
     ) -> CannotServe:
-        """Return the error that stops the node because of a difference in the state machine or shard `name`."""
+        """Return the error that stops the node because of a difference in the state machine or shard `name`.
+
+        `approval` is the further value of `--accept-code` that the losses in `difference` need.
+        """
         assert self.before is not None, "only a changed class is rejected"
         outcome = (
             "The node has stopped before it became ready"
@@ -349,7 +352,7 @@ class UpgradeCheck:
             )
         return CannotServe(
             f"{machine_label}{difference}. {changed}{outcome}: {remedy}. In an emergency --accept-code "
-            f"{self.codes} starts it all the same"
+            f"{self.codes}{approval and ','}{approval} starts it all the same"
         )
 
     def store_sources(self) -> None:
@@ -387,9 +390,12 @@ class _Objection(NamedTuple):
     remedy: str = ""
     is_behavior: bool = False
     moves_keys: bool = False
+    approval: str = ""
 
     def error(self) -> CannotServe:
-        return self.check.rejection(self.difference, self.name, self.remedy, is_behavior=self.is_behavior)
+        return self.check.rejection(
+            self.difference, self.name, self.remedy, is_behavior=self.is_behavior, approval=self.approval
+        )
 
 
 class MachineCheck:
@@ -724,7 +730,13 @@ class MachineCheck:
         if outcome is None or check.group not in wal.groups():
             return None
         if outcome.difference:
-            return _Objection(check, outcome.difference, check.name, is_behavior=outcome.is_behavior)
+            return _Objection(
+                check,
+                outcome.difference,
+                check.name,
+                is_behavior=outcome.is_behavior,
+                approval=outcome.approval,
+            )
         check.log("the changed class behaves like the previous class", commands=outcome.commands)
         return None
 
@@ -739,9 +751,9 @@ class MachineCheck:
         if loss := await session.run(
             check, _CLASS, session.comparison.find_loss, check.before, history, recorded
         ):
-            difference = f"{loss} ({_NOT_COMPARED}: {reason})"
+            difference = f"{loss.difference} ({_NOT_COMPARED}: {reason})"
             remedy = "start it with the class as it was, or correct the new one"
-            return _Objection(check, difference, check.name, remedy)
+            return _Objection(check, difference, check.name, remedy, approval=loss.approval)
         return None
 
     def _history(

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from raftlog.core.deployment import Code
 from raftlog.core.ids import GroupId, Index
 from raftlog.machine.applying.faults import OldCodeUnusable
+from raftlog.machine.approvals import Approved, approved_by
 from raftlog.machine.code.sources import code_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.taking_over.old_state import Setup
@@ -25,6 +26,8 @@ class SimCodes:
         self.environment: dict[str, str] = {}
         """The host's libraries and data files, and the name of its release."""
         self.per_host: tuple[str, ...] = ()
+        self.accepted: list[str] = []
+        """The values of `--accept-code` that approve losses."""
         self.dropped: list[bytes] = []
 
     def code_of(self, make: Callable[[], StateMachine]) -> Code:
@@ -39,6 +42,9 @@ class SimCodes:
 
     def is_accepted(self, code: Code) -> bool:
         return False
+
+    def approved_losses(self, code: Code) -> Approved:
+        return approved_by(self.accepted, code)
 
     async def open(self, setup: Setup) -> Helper:
         assert setup.code is not None, "a node runs its own class without the port"

@@ -23,6 +23,8 @@ from raftlog.core.deployment import StoredNames
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership
 from raftlog.core.versions import FIRST_RELEASE, Versions
+from raftlog.machine.approvals import approval_id
+from raftlog.machine.code.sources import code_of
 from raftlog.machine.key_routes import Route
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotRefused
@@ -85,6 +87,8 @@ class CheckOutcome(msgspec.Struct, frozen=True):
     """The first difference with its cause and remedy; empty if there is none."""
     is_behavior: bool = False
     """Whether the difference is in what the class does, and not in the data that it keeps."""
+    approval: str = ""
+    """The value of `--accept-code` that approves the losses which `difference` names, if there are any."""
 
 
 class GroupHistory(msgspec.Struct, frozen=True):
@@ -197,8 +201,10 @@ class ProcessComparison:
         except _FAILURES as error:
             raise NotCompared(str(error)) from error
 
-    def find_loss(self, before: Path, history: GroupHistory, recorded: RecordedResults | None) -> str:
-        """Describe saved data or a recorded result that the current class loses; "" if none is found.
+    def find_loss(
+        self, before: Path, history: GroupHistory, recorded: RecordedResults | None
+    ) -> CheckOutcome | None:
+        """Describe saved data or a recorded result that the current class loses; None if none is found.
 
         The class in `before` is not loaded, so this finds less than `compare`.
 
@@ -213,11 +219,11 @@ class ProcessComparison:
             ):
                 return loss
             if recorded is None:
-                return ""
+                return None
             # An added attribute changes the digest of the state, and loses nothing.
             results = msgspec.structs.replace(recorded, compares_states=False)
             mismatch = self._new.call(Call(_Version.find_unreproduced, results))
-            return "" if mismatch is None else mismatch.text
+            return None if mismatch is None else CheckOutcome(0, mismatch.text)
         except _FAILURES as error:
             raise NotCompared(str(error)) from error
 
@@ -277,9 +283,9 @@ class ProcessComparison:
     def _commands(self, history: GroupHistory, version: int) -> list[RecordedCommand]:
         return recorded_commands(self._directory, history.group, history.stretches, history.in_force, version)
 
-    def _find_loss(self, commands: list[RecordedCommand]) -> str:
+    def _find_loss(self, commands: list[RecordedCommand]) -> CheckOutcome | None:
         state = self._old.call(Call(_Version.state_after, commands))
-        return "" if state is None else self._new.call(Call(_Version.find_loss, state))
+        return None if state is None else self._new.call(Call(_Version.find_loss, state))
 
     def _compare(self, before: Path, history: GroupHistory) -> CheckOutcome:
         max_bytes = _MAX_LATE_SNAPSHOT_BYTES if self.is_late else MAX_SNAPSHOT_BYTES
@@ -327,7 +333,9 @@ class ProcessComparison:
             # One approval covers both, so a lost value must not hide behind the difference that it causes.
             if (finding or (is_current and sample is samples[0])) and (loss := self._find_loss(usable)):
                 # The commands may have run twice, so the snapshot alone has the truer values.
-                return CheckOutcome(comparison.count - 1, self._find_loss([membership]) or loss)
+                return msgspec.structs.replace(
+                    self._find_loss([membership]) or loss, commands=comparison.count - 1
+                )
             if finding is not None:
                 text = describe(
                     comparison, finding, lambda command: f"entry {command.index}, command {command.ordinal}"
@@ -471,27 +479,30 @@ class _Version:
         except MachineRefused, ApplyStopped:
             return None
 
-    def find_loss(self, state: _WrittenState) -> str:
+    def find_loss(self, state: _WrittenState) -> CheckOutcome | None:
         return self._find_replaced_name(state.pieces, state.names)
 
-    def find_stored_loss(self, snapshot: Manifest) -> str:
+    def find_stored_loss(self, snapshot: Manifest) -> CheckOutcome | None:
         return self._find_replaced_name(read_snapshot(self._directory, snapshot), None)
 
-    def _find_replaced_name(self, pieces: Iterable[bytes | SharedFile], names: StoredNames | None) -> str:
-        """Describe a value that the class drops while it adds a name, with all other losses; "" if there is none.
+    def _find_replaced_name(
+        self, pieces: Iterable[bytes | SharedFile], names: StoredNames | None
+    ) -> CheckOutcome | None:
+        """Describe a value that the class drops while it adds a name, with all other losses; None if there is none.
 
         Other losses alone are left to the standby, which has the real state.
         """
         try:
             self._replayer.take_over(pieces, names)
         except NameReplaced as loss:
-            return str(loss)
+            code = code_of(type(self._replayer.make()))
+            return CheckOutcome(0, str(loss), approval=approval_id(code, loss.named))
         except StateLost:
             pass
         except SnapshotRefused:
             if names is None:
                 raise
-        return ""
+        return None
 
 
 def main() -> None:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from raftlog.core.deployment import FILE_PREFIX, RELEASE, Code, short_name
 from raftlog.core.ids import GroupId, Index
 from raftlog.machine.applying.faults import OldCodeUnusable
+from raftlog.machine.approvals import Approved, approved_by
 from raftlog.machine.code.dependencies import environment_of
 from raftlog.machine.code.sources import BUNDLED, pin, sources_of
 from raftlog.machine.state_machine import StateMachine
@@ -63,7 +64,10 @@ class StoredCodes:
         return replace(code, environment=items, per_host=tuple(sorted({*self._per_host, *named})))
 
     def is_accepted(self, code: Code) -> bool:
-        return code.id in self._accepted or code.id_of_all_hosts in self._accepted
+        return code.id in self._accepted
+
+    def approved_losses(self, code: Code) -> Approved:
+        return approved_by(self._accepted, code)
 
     async def open(self, setup: Setup) -> Helper:
         from raftlog.upgrade.helper import HelperProcess  # few starts need it

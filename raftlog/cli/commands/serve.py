@@ -263,8 +263,8 @@ def _load_config(ctx: click.Context, _: click.Parameter, path: Path | None) -> N
     "--accept-code",
     metavar="CODE",
     default="",
-    help="`results` approves every change of what commands do. A fingerprint approves that code, even if it loses "
-    "data or cannot verify its state. `settings` says that constants which differ from other nodes' belong to this "
+    help="`results` approves every change of what commands do. The ID in a rejection approves only what that "
+    "rejection names, in that code. `settings` says that constants which differ from other nodes' belong to this "
     "host. Separate several values with commas.",
 )
 @click.option(

@@ -12,11 +12,12 @@ from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.command_runner import CommandRunner
 from raftlog.machine.applying.entry_clock import EntryClock
 from raftlog.machine.applying.faults import CallInterrupted, FaultReport
-from raftlog.machine.call_history import is_loss_approved
+from raftlog.machine.call_history import timers_approved_in
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.pending_messages import KEEP_OLD_FORM, TimerUnconverted, misread_timers
 from raftlog.machine.saving.stream_format import FailedMigration
 from raftlog.machine.state_machine import ApplyStopped, StateMachine
+from raftlog.machine.typed_machine import method_name_in
 from raftlog.past.levels import RELEASE_0_2, RELEASE_0_5
 from raftlog.util.text import describe_error
 
@@ -102,11 +103,15 @@ class Migrations:
         runner, deployment = self._runner, self._runner.deployment
         if self.versions.level < COMPARES_LAYOUTS or deployment is None or not deployment.code.id:
             return
-        if not is_loss_approved(deployment):
-            new = self._class_versions.class_at(self.versions.command_version)
-            problems = misread_timers(type(runner.machine), new, runner.tables.timers.in_order())
-            if problem := runner.in_sandbox(next, problems, ""):
-                raise TimerUnconverted(f"{problem} ({KEEP_OLD_FORM})")
+        new, approved = (
+            self._class_versions.class_at(self.versions.command_version),
+            timers_approved_in(deployment),
+        )
+        timers = (
+            each for each in runner.tables.timers.in_order() if method_name_in(each.call) not in approved
+        )
+        if problem := runner.in_sandbox(next, misread_timers(type(runner.machine), new, timers), ""):
+            raise TimerUnconverted(f"{problem} ({KEEP_OLD_FORM})")
 
     def repair_timers(self, previous_level: int, entry: Entry) -> None:
         """Repair the timers once declared errors no longer drop them. A sealed state waits until the seal is lifted."""

@@ -8,6 +8,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec import NODEFAULT
 
+from raftlog.machine.approvals import digest_of_loss
 from raftlog.machine.code.stored_names import ITEMS, KEYS, StoredPlace
 from raftlog.machine.saving.encoded_values import Container, Data, container_in, values_in
 from raftlog.machine.stored_values.places import Form, Place, decode_untyped, split_fields, unwrap
@@ -38,6 +39,11 @@ class Change(NamedTuple):
     place: str
     detail: str = ""
     """What would happen, as the rest of a sentence that begins with the place."""
+
+    @property
+    def digest(self) -> str:
+        """The name under which an operator approves this change."""
+        return digest_of_loss(self.kind.name, self.place)
 
 
 class ChangeFinder:

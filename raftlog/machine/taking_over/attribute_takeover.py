@@ -22,7 +22,7 @@ from raftlog.machine.stored_values.initial_values import EMPTY, find_varying_att
 from raftlog.machine.stored_values.mistyped_values import AnnotationChanged, Repair
 from raftlog.machine.stored_values.places import Place, decode_untyped
 from raftlog.machine.stored_values.varying_defaults import sample
-from raftlog.machine.taking_over.losses import WRITE_MIGRATION, Losses
+from raftlog.machine.taking_over.losses import WRITE_MIGRATION, AttributeRefused, Losses
 from raftlog.machine.taking_over.row_groups import RowGroup, patch_dict, restore_groups
 from raftlog.machine.tracking.value_tree import fill_defaults
 from raftlog.machine.values.codec import map_head
@@ -65,7 +65,9 @@ class AttributeTakeover:
         self._steady: set[str] = set()
         """The new attributes whose initial values are known not to vary."""
 
-    def restore(self, machine: StateMachine, values: ValueReader) -> tuple[list[str], dict[str, Data]]:
+    def restore(
+        self, machine: StateMachine, values: ValueReader, skipped: Collection[str] = ()
+    ) -> tuple[list[str], dict[str, Data]]:
         """Restore and check a map of attributes. Return all names, and the values that are dropped or become tables."""
         names, others, whole = list[str](), dict[str, Data](), dict[str, Data]()
         with self.restoring(""):
@@ -75,7 +77,9 @@ class AttributeTakeover:
             with self.restoring(""):
                 names.append(name := msgspec.msgpack.decode(values.value(), type=str))
             with self.restoring(name):
-                if name not in self._saving.names or name in self._saving.table_names:
+                if name in skipped:
+                    values.value()
+                elif name not in self._saving.names or name in self._saving.table_names:
                     others[name] = values.value()
                 elif (rows := values.peek_container()) and self._has_independent_rows(machine, name, rows):
                     self._restore_rows(machine, name, rows, values)
@@ -156,10 +160,12 @@ class AttributeTakeover:
             if not name:
                 raise SnapshotRefused(f"{self._cls.name} could not restore its state: {reason}") from error
             what = "rows" if name in self._saving.table_names else "value"
-            raise SnapshotRefused(
+            refused = AttributeRefused(
                 f"{self._cls.name}.{name} could not restore its {what}: {reason}. Let the annotation allow what is "
                 f"stored, and give new fields a constant default, or {WRITE_MIGRATION}"
-            ) from error
+            )
+            refused.attribute = name
+            raise refused from error
 
     # -- as `RowChecks`
 

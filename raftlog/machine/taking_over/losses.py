@@ -2,20 +2,21 @@
 
 from typing import Final
 
+from raftlog.machine.approvals import Approved
 from raftlog.machine.pending_messages import KEEP_OLD_FORM
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.stored_values.changes import Change, Kind
 
 WRITE_MIGRATION: Final = "name the `predecessor`, write `migrate` and raise `version`, which cannot be undone"
 _MAX_NAMED: Final = 5
-_WAYS_OUT: Final = {
+WAYS_OUT: Final = {
     Kind.REPLACED: f"to keep a value, keep its name, or {WRITE_MIGRATION}",
     Kind.UNCONVERTED: KEEP_OLD_FORM,
     Kind.MISTYPED: "to keep a mistyped value, let the annotation allow it, as in `int | float`",
 }
-
-type Approved = frozenset[tuple[Kind, str]]
-"""Losses, each as its kind and its place."""
+MAKE_CONSTANT: Final = (
+    "Give it a constant default in the class body, such as None, and assign the real value in a command"
+)
 
 
 class StateLost(Exception):
@@ -27,6 +28,16 @@ class StateLost(Exception):
 
 class NameReplaced(StateLost):
     """Among the losses is a value whose class drops its name and adds another."""
+
+
+class AttributeRefused(SnapshotRefused):
+    """A class cannot restore one attribute of a snapshot. The message names that attribute."""
+
+    attribute = ""
+
+
+class VaryingDefault(SnapshotRefused):
+    """Replicas would fill a new attribute or field with different values."""
 
 
 class Losses:
@@ -45,6 +56,10 @@ class Losses:
     def dropped(self) -> list[str]:
         return list(dict.fromkeys(place for _, place in self._changes))
 
+    @property
+    def changes(self) -> list[Change]:
+        return list(self._changes.values())
+
     def add(self, change: Change) -> None:
         self._changes.setdefault((change.kind, change.place), change)
         if self.table:
@@ -60,17 +75,14 @@ class Losses:
         """Raise SnapshotRefused if replicas would differ, and StateLost if a change lacks its approval."""
         changes = [change for change in self._changes.values() if change.kind is not Kind.REMOVED]
         if not self._only_reads and (varying := [each for each in changes if each.kind is Kind.VARIES]):
-            raise SnapshotRefused(
-                f"{_listed(varying)}. Give it a constant default in the class body, such as None, and assign the real "
-                "value in a command"
-            )
-        changes = [change for change in changes if (change.kind, change.place) not in self._approved]
+            raise VaryingDefault(f"{_listed(varying)}. {MAKE_CONSTANT}")
+        changes = [change for change in changes if change.digest not in self._approved]
         if changes and not self._accepts_loss:
             kinds = {change.kind for change in changes}
-            ways = "; ".join(way for kind, way in _WAYS_OUT.items() if kind in kinds)
+            ways = "; ".join(way for kind, way in WAYS_OUT.items() if kind in kinds)
             error = NameReplaced if kinds & {Kind.REPLACED, Kind.UNCONVERTED} else StateLost
             lost = error(_listed(changes) + (ways and f" ({ways})"))
-            lost.named = frozenset((change.kind, change.place) for change in changes)
+            lost.named = frozenset(change.digest for change in changes)
             raise lost
 
 

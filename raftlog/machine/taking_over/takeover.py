@@ -16,6 +16,7 @@ from raftlog.core.deployment import StoredNames
 from raftlog.core.versions import FIRST_RELEASE, LEVEL
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.group_state import RestoredState
+from raftlog.machine.approvals import Approved
 from raftlog.machine.code.stored_names import ChangedMeanings
 from raftlog.machine.event import encode_event
 from raftlog.machine.handler import handlers_of
@@ -39,7 +40,7 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.stored_values.changes import Change, ChangeFinder, Kind
 from raftlog.machine.stored_values.places import Place, split_fields
 from raftlog.machine.taking_over.attribute_takeover import AttributeTakeover
-from raftlog.machine.taking_over.losses import Approved, Losses, NameReplaced, StateLost
+from raftlog.machine.taking_over.losses import Losses, NameReplaced, StateLost
 from raftlog.machine.typed_machine import Machine, method_name_in
 from raftlog.machine.values.codec import map_head
 from raftlog.machine.values.type_tree import type_tree
@@ -90,7 +91,7 @@ class Takeover:
         self,
         applier: Applier,
         *,
-        accepts_loss: bool,
+        accepts_loss: bool = False,
         approved: Approved = frozenset(),
         only_reads: bool = False,
         names: StoredNames | None = None,
@@ -98,8 +99,8 @@ class Takeover:
         """Prepare to restore with the class of `applier`.
 
         Args:
-            accepts_loss: whether an operator has approved all losses.
-            approved: the losses that an operator has approved otherwise.
+            accepts_loss: whether no loss needs an approval, because the state will not be served.
+            approved: the losses that an operator has approved.
             only_reads: whether no replica will use the state, so that a default which varies is one more loss.
             names: the `stored_names` of the other code, in place of those in the snapshot.
         """
@@ -113,10 +114,17 @@ class Takeover:
         """The class version and the names of the code that has written the last snapshot, if that has passed."""
         self.on_progress: Callable[[str, float], None] = lambda table, share: None
         """Gets the converted share of a table. It may raise LocalFailure to end the work."""
+        self.skipped: set[str] = set()
+        """The attributes that keep their initial values. Only for a search for the next one that is refused."""
         self._meanings: ChangedMeanings
-        self._losses: Losses
+        self._losses: Losses = self._new_losses()
         self._attributes: AttributeTakeover | None
         self._tables: TableTakeover | None
+
+    @property
+    def changes(self) -> list[Change]:
+        """The changes that the last attempt has found, approved or not, and also if that attempt has failed."""
+        return self._losses.changes
 
     def rehearse(self, pieces: Iterable[bytes | SharedFile]) -> TakenOver:
         """Check a snapshot's stream as `restore` does, and prepare for that call. The state is not usable."""
@@ -230,7 +238,7 @@ class Takeover:
         attributes, saving, losses = self._attributes, machine._state, self._losses
         assert attributes is not None, "the class saves its attributes by name"
         assert saving is not None, "the class saves its attributes by name"
-        names, others = attributes.restore(machine, values)
+        names, others = attributes.restore(machine, values, self.skipped)
         gone = {name: data for name, data in others.items() if name not in saving.names}
         load = partial(self._load_table, machine, is_rehearsal=is_rehearsal)
         for name in saving.table_names:
@@ -240,6 +248,8 @@ class Takeover:
                     attributes.with_repair(name, others.pop(name), partial(load, name))
         for head, batches in tables:
             names.append(name := head.name)
+            if name in self.skipped:
+                continue
             losses.table = name
             with attributes.restoring(name):
                 if name in saving.table_names:
@@ -314,7 +324,7 @@ class Takeover:
         in_events = self._finder_without(Kind.REMOVED, Kind.FILLED, Kind.VARIES)
         for timer in state.tables.timers.in_order():
             if problem := machine.check(timer.call):
-                losses.add_problem(f"a pending timer would fail: {problem}")
+                losses.add_problem(f"a pending timer of {method_name_in(timer.call)} would fail: {problem}")
             elif isinstance(machine, Machine):
                 losses.add_problem(self._meanings.find_in_call(timer.call), "in a pending timer,")
                 if self._meanings.may_convert_call(timer.call) and (method := machine.method_in(timer.call)):
@@ -365,7 +375,9 @@ class Takeover:
         try:
             new = call.encode_decoded(*msgspec.structs.astuple(decoded))
         except TypeError as error:
-            self._losses.add_problem(f"a pending timer would get other arguments: {error}")
+            self._losses.add_problem(
+                f"a pending timer of {method_name_in(body)} would get other arguments: {error}"
+            )
             return
         if (key := f"command {method_name_in(body)}") not in places:
             places[key] = Place(f"in a pending timer, {call.where}", type_tree(call.shapes[0]))

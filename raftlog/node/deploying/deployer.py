@@ -31,6 +31,7 @@ from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.call_history import call_history
 from raftlog.machine.code.release_name import release_name
 from raftlog.machine.code.stored_names import stored_names
+from raftlog.machine.pending_messages import approved_timers
 from raftlog.node.conditions import Condition, Notice, Problem
 from raftlog.node.deploying.restore_check import RestoreCheck
 from raftlog.node.deploying.standby import Standby
@@ -85,7 +86,8 @@ class Deployer:
         self._task: asyncio.Task[object] | None = None
         own = self._applier.gate.code
         self._package = release_name(self._applier.class_versions.newest) if own.id else ""
-        self._accepts_replay = self._accepts_loss = self._codes.is_accepted(own)
+        self._accepts_replay = self._codes.is_accepted(own)
+        self._approved = self._codes.approved_losses(own)
         self._surroundings = xxhash.xxh3_64_intdigest(
             msgspec.msgpack.encode((self.marks.surroundings, own.modules, own.environment))
         )
@@ -148,7 +150,8 @@ class Deployer:
         before = self.deployment or self._inherited
         names: StoredNames = ()
         if code.id:
-            history = call_history(newest, code, before, catalog, accepts_loss=self._accepts_loss)
+            timers = approved_timers(newest, self._approved)
+            history = call_history(newest, code, before, catalog, approved_timers=timers)
             names = (*stored_names(newest), *history)
         return encode_record(Switch(marked, self.marks.surroundings, code, names, replayed))
 
@@ -168,7 +171,7 @@ class Deployer:
             self._inherited = deployment
             self._prepare_first_switch()
         if self._restore_check is not None:
-            self._restore_check.begin(deployment, accepts_loss=self._accepts_loss)
+            self._restore_check.begin(deployment, self._approved)
 
     @property
     def _switches_in_history(self) -> int:
@@ -190,7 +193,7 @@ class Deployer:
             self._on_event,
             self._take_over,
             accepts_replay=self._accepts_replay,
-            accepts_loss=self._accepts_loss,
+            approved=self._approved,
         )
         standby.learn(deployment)
         if earlier is None:
@@ -232,13 +235,14 @@ class Deployer:
         """Let the node's code take over in spite of the problem that the status shows, and return that problem."""
         standby, switching = self.standby, self.switching
         if self._restore_check is not None and (problem := self._restore_check.problem):
-            self._restore_check.begin(None, accepts_loss=True)
+            self._approved |= self._restore_check.named
+            self._restore_check.begin(None, self._approved)
             return [problem.partition(". ")[0]]
         if standby is not None and standby.stage is Stage.FAILED:
             self._accepts_replay |= standby.has_unproved_replay
-            self._accepts_loss |= not standby.has_unproved_replay
             accepted = standby.problem.partition(". ")[0]
             standby.accept()
+            self._approved |= standby.approved
             return [accepted]
         if switching is not None and switching.doubt:
             switching.accepts_doubt = True

@@ -4,6 +4,7 @@ import asyncio
 from typing import Final
 
 from raftlog.core.deployment import Deployment
+from raftlog.machine.approvals import Approved
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.node.conditions import Notice
 from raftlog.node.deploying.takeover_check import Rejected, TakeoverCheck
@@ -28,9 +29,11 @@ class RestoreCheck:
         self.is_pending = True
         self.problem = ""
         """Why the class is rejected, or ""."""
+        self.named: Approved = frozenset()
+        """The losses that the last rejection has named."""
         replica.raft.allow_leading(False, "its class has yet to take over the backup", self._now)
 
-    def begin(self, written_by: Deployment | None, *, accepts_loss: bool) -> None:
+    def begin(self, written_by: Deployment | None, approved: Approved) -> None:
         """Check the snapshot, unless the node's own code has written it."""
         if not self.is_pending or (self._task is not None and not self._task.done()):
             return
@@ -38,7 +41,7 @@ class RestoreCheck:
             self.end()
         else:
             self.problem = ""
-            self._task = self._replica.context.start_background(self._check(accepts_loss=accepts_loss))
+            self._task = self._replica.context.start_background(self._check(approved))
 
     def end(self) -> None:
         """Let the replica lead, because its class has passed, or another node has begun the history."""
@@ -47,9 +50,9 @@ class RestoreCheck:
             self._replica.raft.allow_leading(True, "", self._now)
             self._replica.context.schedule_full_run()
 
-    async def _check(self, *, accepts_loss: bool) -> None:
+    async def _check(self, approved: Approved) -> None:
         replica, snapshots = self._replica, self._replica.context.wal.snapshots
-        check = TakeoverCheck(replica, accepts_loss=accepts_loss)
+        check = TakeoverCheck(replica, approved)
         while self.is_pending and (snapshot := snapshots.newest(replica.group)) is not None:
             try:
                 taken = await check.restore(snapshots.stream(snapshot), is_rehearsal=True)
@@ -57,6 +60,7 @@ class RestoreCheck:
                     self._on_event(dropped, WARNING)
                     replica.replay.add_notice(Notice.VALUES_DROPPED, dropped)
             except Rejected as reason:
+                self.named = check.named
                 self._fail(
                     f"its code {replica.applier.gate.code} cannot take over the restored state, so start it with the "
                     f"class of the backup, or correct this one: {reason}"

@@ -26,6 +26,7 @@ from raftlog.core.ids import EntryId, Index, Micros, NodeId
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.machine.applying.group_state import RestoredState
+from raftlog.machine.approvals import Approved
 from raftlog.machine.builtin.secret_table import has_calls
 from raftlog.machine.event import Emitted
 from raftlog.machine.local_failure import LocalFailure
@@ -164,7 +165,7 @@ class Standby:
         on_own_turn: Callable[[Manifest, RestoredState | None], None],
         *,
         accepts_replay: bool,
-        accepts_loss: bool,
+        approved: Approved,
     ) -> None:
         """`on_own_turn` gets the snapshot from which the own class goes on, and its state if that is restored."""
         self._replica = replica
@@ -176,7 +177,7 @@ class Standby:
         self._on_event = on_event
         self._on_own_turn = on_own_turn
         self._accepts_replay = accepts_replay
-        self._takeover = TakeoverCheck(replica, accepts_loss=accepts_loss)
+        self._takeover = TakeoverCheck(replica, approved)
         self._changed = asyncio.Event()
         self._base: Manifest | None = None
         self._replay: _Replay | None = None
@@ -256,6 +257,11 @@ class Standby:
             state_verified_to=self._base_index if replay is None else max(replay.state_to, self._base_index),
             is_exact=replay is not None and replay.is_exact,
         )
+
+    @property
+    def approved(self) -> Approved:
+        """The losses with which the node's class may take over."""
+        return self._takeover.approved
 
     @property
     def progress(self) -> str:

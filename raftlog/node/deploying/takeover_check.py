@@ -8,11 +8,11 @@ from typing import Final
 from raftlog.core.deployment import Marked
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.state_parts import digest_for_mark
+from raftlog.machine.approvals import Approved, approval_id
 from raftlog.machine.code.sources import serializer_of
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotRefused
-from raftlog.machine.taking_over.losses import Approved
 from raftlog.machine.taking_over.takeover import StateLost, TakenOver, Takeover
 from raftlog.node.state.replica_state import ReplicaState
 from raftlog.storage.snapshots import Manifest
@@ -27,15 +27,13 @@ class Rejected(Exception):
 class TakeoverCheck:
     """Runs the `Takeover` of one replica outside the event loop."""
 
-    def __init__(
-        self, replica: ReplicaState, *, accepts_loss: bool, approved: Approved = frozenset()
-    ) -> None:
-        self._replica, self._accepts_loss = replica, accepts_loss
-        self._approved = self._named = approved
-        """`_named` also has the losses of the last rejection."""
+    def __init__(self, replica: ReplicaState, approved: Approved) -> None:
+        self._replica = replica
+        self.approved = self.named = approved
+        """`named` also has the losses of the last rejection."""
         self._context = replica.context
         self._applier = replica.applier
-        self._takeover = Takeover(replica.applier, accepts_loss=accepts_loss, approved=approved)
+        self._takeover = Takeover(replica.applier, approved=approved)
         # The takeover has reference cycles, and keeps files. A strong reference could lead back here, and leak the node.
         weakref.finalize(self, _forget, weakref.ref(self._takeover))
         self.converted: tuple[str, float] | None = None
@@ -43,7 +41,7 @@ class TakeoverCheck:
 
     def with_approval(self) -> TakeoverCheck:
         """Return a check that also accepts the losses which the last rejection has named, and no others."""
-        return TakeoverCheck(self._replica, accepts_loss=self._accepts_loss, approved=self._named)
+        return TakeoverCheck(self._replica, self.named)
 
     async def restore(self, pieces: AsyncIterator[bytes | SharedFile], *, is_rehearsal: bool) -> TakenOver:
         """Restore a snapshot's stream with the node's own class. Raises Rejected."""
@@ -66,8 +64,8 @@ class TakeoverCheck:
         except (SnapshotRefused, StateLost) as error:
             reason = str(error).removesuffix(f" ({MANUAL})")
             if isinstance(error, StateLost):
-                self._named = self._approved | error.named
-                approval = self._applier.gate.code.id_of_all_hosts
+                self.named = self.approved | error.named
+                approval = approval_id(self._applier.gate.code, self.named)
                 reason += f". If that is intended, start the nodes with --accept-code {approval}"
             raise Rejected(f"{reason} ({MANUAL})") from error
         finally:

@@ -136,6 +136,17 @@ async def test_accepting_all_results_starts_no_comparison_and_accepts_no_rename(
 
 
 @pytest.mark.medium
+async def test_the_rejection_at_the_start_approves_the_loss_that_it_names(shop: Edit, tmp_path: Path) -> None:
+    await sell(data := tmp_path / "n1", shop())
+    renamed = shop(REWRITES["a renamed attribute"])
+    fingerprint, approval = (await refusal(data, renamed)).split("--accept-code ")[1].split()[0].split(",")
+    async with Server(options(data, renamed.Shop, accept_code=fingerprint)) as server:
+        await until(lambda: f"--accept-code {approval} " in str(server.status()))
+    async with member(data, renamed.Shop, accept_code=f"{fingerprint},{approval}") as server:
+        await until(lambda: "the new code drops Shop.income" in str(server.status()))
+
+
+@pytest.mark.medium
 async def test_stray_files_in_every_folder_change_nothing(shop: Edit, tmp_path: Path) -> None:
     data, module = tmp_path / "n1", shop()
     data.mkdir()

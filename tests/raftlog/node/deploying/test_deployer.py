@@ -13,6 +13,7 @@ from raftlog.core.deployment import Stage
 from raftlog.core.entry import Command
 from raftlog.core.versions import LEVEL
 from raftlog.extend import decode_result
+from raftlog.machine.code.sources import code_of
 from raftlog.machine.event import BEGINNING
 from raftlog.machine.state_machine import MACHINE
 from raftlog.past.levels import RELEASE_0_5
@@ -219,7 +220,7 @@ async def test_a_timer_fires_once_under_the_code_in_force_and_subscribers_miss_n
 
 
 @pytest.mark.parametrize(
-    "machine, reason", [(Unreadable, "fees"), (WithoutPay, "a pending timer would fail")]
+    "machine, reason", [(Unreadable, "fees"), (WithoutPay, "a pending timer of pay would fail")]
 )
 def test_a_class_that_cannot_take_over_leaves_the_old_code_serving(machine, reason):
     @till_test()
@@ -295,12 +296,55 @@ async def test_an_approval_does_not_cover_a_loss_that_arises_later(world):
         )
         assert "timer" not in deployer.accept()[0]
         await until(lambda: deployer.stage is not Stage.PREPARING, 30)
-        assert "a pending timer would fail" in deployer.problem
+        assert "a pending timer of pay would fail" in deployer.problem
         assert "taxes" not in deployer.problem
         deployer.accept()
         await until(lambda: deployer.stage is Stage.READY, 30)
     finally:
         ENVIRONMENT["tax"] = 0
+
+
+class Reviewed(Untaxed):
+    """Other code with the same loss."""
+
+    name = "Till"
+
+
+@till_test()
+async def test_the_id_in_a_rejection_approves_only_the_losses_that_it_names_in_that_code(world):
+    host = world.hosts[0]
+
+    async def verdict(machine, *accepted: str) -> str:
+        world.machine, host.codes.accepted = machine, list(accepted)
+        await host.stop()
+        await host.start()
+        await until(lambda: deployer_of(host).stage in (Stage.FAILED, Stage.READY), 30)
+        return deployer_of(host).problem
+
+    def id_in(problem: str) -> str:
+        return problem.split("--accept-code ")[1].split()[0]
+
+    with patch.dict(ENVIRONMENT, tax=1):
+        await pay(world)
+        of_taxes = id_in(await verdict(Untaxed))
+        assert await verdict(Untaxed, of_taxes) == ""
+        assert "taxes" in await verdict(Reviewed, of_taxes)
+        code = code_of(Untaxed)
+        assert "taxes" in await verdict(Untaxed, code.id, code.id_of_all_hosts)
+
+        async with client_of(world, "user") as client:
+            await client.call(Till.pay_later, 60_000_000)
+        # The rehearsal needs a state of the leader's term that has the timer.
+        await until(lambda: node_of(host).replica(0).raft.state.committed >= committed_at_leader(world), 30)
+        problem = await verdict(Untaxed, of_taxes)
+        assert ("a pending timer of pay" in problem, "taxes" in problem) == (True, False)
+        assert await verdict(Untaxed, of_both := id_in(problem)) == ""
+        await until(lambda: len(own_fees(leader_of(world))) == 2, 120)
+        assert await verdict(Untaxed, of_both) == "", "an approval outlasts one of its losses"
+
+
+def committed_at_leader(world) -> int:
+    return node_of(leader_of(world)).replica(0).raft.state.committed
 
 
 class BadlyMigrated(Till, predecessor=Till):

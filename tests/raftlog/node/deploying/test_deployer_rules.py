@@ -59,6 +59,7 @@ def deployer_with(code=OTHER, *, last=9, voters=3, number=2, leads=False, standi
     applier = Fake(gate=gate, class_versions=Fake(newest=Till), group_list=Fake(changes=0), applied=log.last)
     context = Mock(clock=Fake(monotonic=int), started_at=200, codes=Mock(hosts_differ=False))
     context.codes.is_accepted.return_value = True
+    context.codes.approved_losses.return_value = frozenset()
     context.wal.listed.policy.draining = ()
     context.start_background = lambda work: work.close() or context.task
     replica = Mock(raft=raft, applier=applier, context=context, applied=last, marks=Mock(surroundings=()))

@@ -10,10 +10,12 @@ import pytest
 from raftlog import AnswerGone, BadCommand, Context, Event, Machine, command, handler, query
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.approvals import approval_id
 from raftlog.machine.builtin.outbox import Declaration
+from raftlog.machine.code.sources import code_of
 from raftlog.machine.event import Emitted
+from raftlog.machine.stored_values.changes import Change, Kind
 from raftlog.machine.taking_over.takeover import StateLost
-from raftlog.testing.codes import SimCodes
 from tests.raftlog.machine.taking_over.support import deployed, take_over
 from tests.raftlog.node.deploying.support import deployer_of, restart, wait_until_in_force
 from tests.support.cluster import client_of, followers_of, leader_of, machine_of, run_cluster
@@ -172,12 +174,14 @@ def test_a_pending_timer_holds_a_migration_that_renames_its_field() -> None:
     run(scenario)
 
 
-@pytest.mark.parametrize("is_approved", [False, True])
-def test_a_timer_from_after_the_takeover_fails_the_migration_unless_approved(
-    is_approved, monkeypatch
-) -> None:
+@pytest.mark.parametrize("approved", ["", "a pending timer of charge", "a pending timer of pay"])
+def test_a_timer_from_after_the_takeover_fails_the_migration_unless_approved(approved: str) -> None:
+    is_approved = approved.endswith("pay")
+
     async def scenario(world, client) -> None:
-        monkeypatch.setattr(SimCodes, "is_accepted", lambda *_: is_approved)
+        for host in world.hosts if approved else ():
+            losses = frozenset([Change(Kind.UNCONVERTED, approved).digest])
+            host.codes.accepted = [approval_id(code_of(Migrated), losses)]
         first, second, last = *followers_of(world), leader_of(world)
         await restart(world, Migrated, first, second)
         await wait_until_in_force(first, second)
