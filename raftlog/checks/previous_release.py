@@ -6,7 +6,7 @@ that `import models` finds the previous `models.py`, also inside a function.
 
 import builtins
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import reduce
 from importlib import import_module
 from importlib.abc import MetaPathFinder
@@ -19,6 +19,10 @@ from typing import Final
 
 from raftlog.machine.code.sources import is_foreign, sources_of
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.typed_machine import Machine, machine_methods
+from raftlog.machine.values.nodes import classes_of, walk_type
+from raftlog.machine.values.type_tree import type_tree
+from raftlog.util.annotations import hints_of
 
 _PREFIX: Final = "_previous_release_"
 _numbers = count(1)
@@ -53,6 +57,27 @@ def shared_modules(old: type[StateMachine], new: type[StateMachine]) -> list[str
         old.__qualname__ == new.__qualname__ and old.__module__ not in now and new.__module__ not in before
     )
     return sorted(before & now) if is_copy and not old.__module__.startswith(_PREFIX) else []
+
+
+def shared_definitions(machine: type[StateMachine], modules: Collection[str]) -> list[str]:
+    """Name the classes from some modules that make up the state, the calls or the events of a class."""
+    annotations = [*machine.emits, *(machine._state.saved_types.values() if machine._state else ())]
+    errors: set[type] = set()
+    for method in machine_methods(machine).values() if issubclass(machine, Machine) else ():
+        annotations += method.call.shapes[0], method.call.result_type
+        errors.update(method.errors)
+    annotations += (hint for error in errors for hint in hints_of(error).values())
+    classes = {cls for each in annotations for node in walk_type(type_tree(each)) for cls in classes_of(node)}
+    found = {base for cls in classes | errors for base in getattr(cls, "__mro__", ())}
+    # A base class may add attributes and methods.
+    found.update(
+        base
+        for base in machine.__mro__
+        if issubclass(base, Machine)
+        and base.__module__ in modules
+        and (machine_methods(base) or (base._state and base._state.names))
+    )
+    return sorted(f"{cls.__module__}.{cls.__qualname__}" for cls in found if cls.__module__ in modules)
 
 
 class _Release(MetaPathFinder):

@@ -18,12 +18,12 @@ import msgspec
 
 from raftlog.admin.backup.offline_node import OfflineNode, read_offline_node
 from raftlog.admin.backup.reader import BackupReader, check_backup
-from raftlog.checks.call_source import list_source
+from raftlog.checks.call_source import call_source, list_source, value_source
 from raftlog.checks.command_log import CommandLog
 from raftlog.checks.determinism import CheckFailed
 from raftlog.checks.diagnosis.shrinker import shrink_commands
 from raftlog.checks.generate.calls import CallGenerator
-from raftlog.checks.previous_release import load_previous, shared_modules
+from raftlog.checks.previous_release import load_previous, shared_definitions, shared_modules
 from raftlog.checks.reproduction import as_test
 from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, GroupId
@@ -145,7 +145,8 @@ def check_upgrade(
     Args:
         old: a folder with your modules of the previous release, which has a class of the same module and name as
             `new`. Its `import` statements find the modules in that folder. Or the previous class itself, from a copy of
-            its file or renamed in the same file; the modules that both classes import are then not compared.
+            its file or renamed in the same file. The modules that both classes import are then not compared, so a
+            copy fails if those define a type of its state, calls or events.
         new: the current class.
         commands: commands from `encode_call` with the old class; None generates them from its annotations.
         backup: a backup file or a copy of a node's data directory, whose state and recorded commands are used.
@@ -162,6 +163,7 @@ def check_upgrade(
         MachineRefused: a restart would lose state of the new class, so no node would start with it.
     """
     check_class(new)
+    folder = str(old) if isinstance(old, str | Path) else ""
     if isinstance(old, str | Path):
         old = load_previous(Path(old), new)
     elif shared := shared_modules(old, new):
@@ -169,6 +171,8 @@ def check_upgrade(
             f"both classes import the current {', '.join(shared)}, so no change there is found: copy all modules of "
             f'the previous release into a folder, and call check_upgrade("FOLDER", {new.__name__})'
         )
+        if definitions := shared_definitions(old, shared):
+            raise CheckFailed(f"{', '.join(definitions)} would be compared with itself: {text}")
         warnings.warn(text, UpgradeWarning, stacklevel=2)
     if new.version < old.version:
         raise CheckFailed(
@@ -200,7 +204,7 @@ def check_upgrade(
             _check_effects(old, new, _History(generated))
             generated = without_failing(_replayer(old, old, None), generated)
             samples.commands |= {command.body: set() for command in generated}
-            _check_generated(old, new, generated)
+            _check_generated(old, new, generated, folder)
     if samples.shards and (rules := shard_rules(old)):
         samples.commands = {body: set[int]() for body in commands or ()} | samples.commands
         sides = _replayer(old, old, None), _replayer(new, old, None)
@@ -225,7 +229,7 @@ def _add_keys(samples: KeySamples, old: type[StateMachine], history: _History) -
 
 
 def _check_generated(
-    old: type[StateMachine], new: type[StateMachine], generated: list[RecordedCommand]
+    old: type[StateMachine], new: type[StateMachine], generated: list[RecordedCommand], folder: str
 ) -> None:
     """Check generated commands. On failure, shrink them and add a minimal test to the message."""
 
@@ -248,11 +252,14 @@ def _check_generated(
         if not failure(full_log):
             raise
         log = shrink_commands(old, full_log, lambda smaller: failure(smaller) != "", _SHRINK_SECONDS)
-        raise CheckFailed(failure(log) + as_test(_source(old, new, log))) from None
+        raise CheckFailed(failure(log) + as_test(_source(old, new, log, folder))) from None
 
 
-def _source(old: type[Machine], new: type[StateMachine], log: CommandLog) -> str:
+def _source(old: type[Machine], new: type[StateMachine], log: CommandLog, folder: str) -> str:
     """Return the source of a `check_upgrade` call. Classes with the same name are qualified by their modules."""
+    if folder:  # a test cannot name that class or its types, so the calls are encoded already
+        calls = "".join(f"    {body!r},  # {call_source(old, body)}\n" for body in log.commands)
+        return f"check_upgrade({value_source(folder)}, {new.__name__}, [\n{calls}])"
     names = [cls.__name__ for cls in (old, new)]
     if names[0] == names[1]:
         names = [f"{cls.__module__}.{cls.__name__}" for cls in (old, new)]

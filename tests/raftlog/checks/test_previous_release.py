@@ -1,12 +1,16 @@
 """`check_upgrade` compares every module of a release, and not only that of the class."""
 
 import sys
+from decimal import Decimal
 from importlib import import_module
+from textwrap import dedent
 
 import pytest
 
-from raftlog import CheckFailed, check_upgrade
+from raftlog import CheckFailed, Event, Machine, MachineError, check_upgrade, command
+from raftlog.checks.previous_release import shared_definitions
 from raftlog.checks.upgrade import UpgradeWarning
+from tests.raftlog.node.deploying.support import Till
 
 MODELS = """
 from dataclasses import dataclass
@@ -67,8 +71,45 @@ def test_a_change_in_another_module_is_found(releases, old, new, text):
         check_upgrade("previous", releases(MODELS.replace(old, new)))
 
 
-def test_a_copy_of_one_file_is_told_what_it_cannot_find(releases):
+def test_the_reproduction_can_be_pasted(releases):
+    new = releases(MODELS.replace("return 1", "return 2"))
+    with pytest.raises(CheckFailed) as failed:
+        check_upgrade("previous", new)
+    message, _, source = str(failed.value).partition("\n  the fewest calls that show it:\n")
+    with pytest.raises(CheckFailed) as again:
+        exec(dedent(source), {"check_upgrade": check_upgrade, "Shop": new})
+    assert str(again.value) == message
+
+
+def test_a_copy_of_one_file_fails_if_it_shares_its_types(releases):
     new = releases(MODELS)
+    with pytest.raises(CheckFailed, match=r'stall\.models\.Item would be compared with itself.*"FOLDER"'):
+        check_upgrade(import_module("stall.old_shop").Shop, new)
+
+
+@pytest.mark.parametrize("place", ["state", "parameter", "result", "error", "event", "base", "nowhere"])
+def test_shared_definitions_are_found_in_each_place(place):
+    def item(where: str) -> type:
+        return list[Decimal] if where == place else int
+
+    class Refused(MachineError):
+        value: item("error")
+
+    class Sold(Event):
+        value: item("event")
+
+    class Shop(Till if place == "base" else Machine, emits=[Sold]):
+        value: item("state") | None = None
+
+        @command(errors=[Refused])
+        def sell(self, value: item("parameter")) -> item("result"): ...
+
+    found = shared_definitions(Shop, [Till.__module__, "decimal"])
+    assert bool(found) == (place != "nowhere")
+
+
+def test_a_copy_of_one_file_is_told_what_it_cannot_find(releases):
+    new = releases("def fee():\n    return 1\n\nItem = int\n")
     with pytest.warns(UpgradeWarning, match=r"both classes import the current stall\.models, so"):
         check_upgrade(import_module("stall.old_shop").Shop, new)
 
