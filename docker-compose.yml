@@ -12,7 +12,7 @@
 # Environment variables:
 #   RAFTLOG_MACHINE               the state machine, as module:Class; the volumes remember it
 #   RAFTLOG_RELEASE               a name for your release; change it with any setting that commands depend on
-#   RAFTLOG_ACCEPT                further values of --accept-code, such as the approval that `raftlog status` asks for
+#   RAFTLOG_ACCEPT                further values of --accept-code, such as the approval that `raftlog check-release` asks for
 #   RAFTLOG_PORT_1, _2, _3        the gRPC ports on the host
 #   RAFTLOG_HTTP_PORT_1, _2, _3   the HTTP ports on the host
 #   RAFTLOG_BASE                  the base image; see the Dockerfile

@@ -1,6 +1,7 @@
 # Three nodes on three hosts of a Kubernetes cluster: `raftlog docs deployment` says what to prepare.
 #
-# Deploy a release: change the image's tag or a variable, run `raftlog may-stop --wait` in a pod, and apply this file.
+# Deploy a release: change the image's tag or a variable. Run `raftlog check-release` in the new image, as the guide
+#   does with check-release.json, which needs your variables too. Run `raftlog may-stop --wait` in a pod, and apply this file.
 #   The hash of the pod template names the release, which takes over once most pods have it. The hash does not cover the
 #   contents of a ConfigMap or Secret, so give a changed one a new name.
 # A rollout is stuck: `raftlog status` says why. Run `kubectl rollout undo statefulset raftlog`. If Kubernetes does not

@@ -2,6 +2,7 @@
 
 - `determinism`: `check_machine`. Start here.
 - `upgrade`: `check_upgrade`.
+- `release`: `raftlog check-release`, which checks a release against a running cluster.
 - `division`: the dry run of a split, which nodes use too.
 - `shadow_shards`, `shard_results`: run calls on a state and on its divided copies, and compare the results.
 - `call_coverage`: which of those calls have failed, and so were not checked.

@@ -54,6 +54,7 @@ _COMMANDS_BY_TASK = {
         "machine": "List, add and remove the state machines of a cluster.",
         "placement": "Show, pause and steer the moves of replicas between nodes.",
         "transfer": "Transfer leadership to another node.",
+        "check-release": "Check a new release against the cluster before you deploy.",
         "may-stop": "Check whether a node may be stopped now.",
         "timers": "List pending timers, or resume them after a restore.",
         "handlers": "Show the backlog of event handlers, or skip an event.",
@@ -143,12 +144,12 @@ def app(ctx: click.Context, debug: bool) -> None:
 
     invocation = ctx.ensure_object(Invocation)
     invocation.debug = invocation.debug or debug
-    if ctx.invoked_subcommand in ("backup", "restore", "salvage", "at", "history"):
+    if ctx.invoked_subcommand in ("backup", "check-release", "restore", "salvage", "at", "history"):
         ctx.with_resource(invocation.clean_up_on_sigterm())
 
 
 _BARE_OPTIONS = ["--help"], ["-h"], ["--version"]
-_REPLAYING_COMMANDS = frozenset(("archive", "at", "backup", "history", "restore", "salvage"))
+_REPLAYING_COMMANDS = frozenset(("archive", "at", "backup", "check-release", "history", "restore", "salvage"))
 """The commands that apply entries on the main thread. Others start users' programs, which would inherit the limit."""
 
 

@@ -93,6 +93,11 @@ def signature_in_force(deployment: Deployment | None, name: str) -> int | None:
     return (_history_in(deployment) or _History()).signatures.get(name)
 
 
+def signatures_in_force(deployment: Deployment) -> dict[str, int]:
+    """Return the signatures of the code in force by the names of its methods; empty if there is no history."""
+    return (_history_in(deployment) or _History()).signatures
+
+
 def timers_approved_in(deployment: Deployment) -> list[str]:
     """Return the commands whose pending timers the migration to the code in force may misread."""
     return (_history_in(deployment) or _History()).approved_timers

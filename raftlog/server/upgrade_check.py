@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from raftlog.core.deployment import RELEASE, Code
+from raftlog.core.deployment import Code
 from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
 from raftlog.core.membership import Membership
@@ -42,7 +42,7 @@ from raftlog.server.options import ServeOptions
 from raftlog.server.startup_progress import StartupProgress
 from raftlog.storage import Wal
 from raftlog.storage.result_log import Header
-from raftlog.upgrade.code_era import CodeEra, has_sources_of, last_era
+from raftlog.upgrade.code_era import CodeEra, has_sources_of, last_era, why_environment_differs
 from raftlog.upgrade.source_store import CodeUnusable, SourceStore, read_stored_class, remove_ended_code
 from raftlog.upgrade.stored_codes import ACCEPT_RESULTS
 from raftlog.util.resource_errors import one_thread_executor
@@ -512,16 +512,7 @@ class MachineCheck:
         """Return why the stored class would not show what the group's commands do, or ""."""
         if not check.is_before_in_force:
             return "other code has been deployed since that class ran here"
-        if (code := check.era.code) is None:
-            return ""
-        ignored = {RELEASE, *code.per_host, *code.details.difference(environment_of(self._machine))}
-        before = {name: value for name, value in code.environment or () if name not in ignored}
-        now = {name: value for name, value in environment_of(self._machine).items() if name in before}
-        return (
-            ""
-            if before == now
-            else f"that class would run in another environment. {describe_changes(before, now)}"
-        )
+        return "" if check.era.code is None else why_environment_differs(check.era.code, self._machine)
 
     async def check_recorded_routes(self, wal: Wal) -> None:
         """Check that the class keeps its recorded commands in their shards, if a library or file has changed.

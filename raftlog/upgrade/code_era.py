@@ -9,10 +9,14 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftlog.core.deployment import Code, Switch, record_in
+from raftlog.core.deployment import RELEASE, Code, Deployment, Switch, record_in
+from raftlog.core.entry import Entry
 from raftlog.core.ids import GroupId, Index
+from raftlog.machine.code.dependencies import environment_of
 from raftlog.machine.saving.stream_format import StreamReader
+from raftlog.machine.state_machine import StateMachine
 from raftlog.node.replay.file_readers import read_entries, read_stream
+from raftlog.node.results.expected_results import describe_changes
 from raftlog.storage.segments.group_index import Stretch
 from raftlog.storage.snapshots import Manifest
 
@@ -34,19 +38,24 @@ def last_era(
     Raises:
         UnusableFile, SnapshotRefused, OSError: a file cannot be read.
     """
+    heads = (StreamReader(read_stream(directory, snapshot)).head() for snapshot in snapshots)
+    entries = (entry for stretch in stretches for entry in read_entries(directory, group, stretch))
+    return era_of((head.deployment for head in heads if head.deployment is not None), entries)
+
+
+def era_of(deployments: Iterable[Deployment], entries: Iterable[Entry]) -> CodeEra:
+    """Return the last era of some snapshots' deployments, and of the switches in some entries."""
     codes: dict[Index, Code] = {}
     has_predecessor: set[Index] = set()
-    for snapshot in snapshots:
-        if (deployment := StreamReader(read_stream(directory, snapshot)).head().deployment) is not None:
-            codes[deployment.since] = deployment.code
-            if deployment.number > 1:
-                has_predecessor.add(deployment.since)
-    for stretch in stretches:
-        for entry in read_entries(directory, group, stretch):
-            if isinstance(switch := record_in(entry), Switch):
-                codes[entry.index] = switch.code
-                if switch.marked is not None:
-                    has_predecessor.add(entry.index)
+    for deployment in deployments:
+        codes[deployment.since] = deployment.code
+        if deployment.number > 1:
+            has_predecessor.add(deployment.since)
+    for entry in entries:
+        if isinstance(switch := record_in(entry), Switch):
+            codes[entry.index] = switch.code
+            if switch.marked is not None:
+                has_predecessor.add(entry.index)
     if not codes:
         return CodeEra()
     *earlier, since = sorted(codes)
@@ -62,3 +71,15 @@ def last_era(
 def has_sources_of(code: Code, in_force: Code) -> bool:
     """Return whether a code may run the entries of another, whatever libraries and files each has."""
     return msgspec.structs.replace(code, environment=None).may_run(in_force)
+
+
+def why_environment_differs(code: Code, machine: type[StateMachine]) -> str:
+    """Return why the sources of a code would not do here, next to the class `machine`, what they did; or ""."""
+    ignored = {RELEASE, *code.per_host, *code.details.difference(environment_of(machine))}
+    before = {name: value for name, value in code.environment or () if name not in ignored}
+    now = {name: value for name, value in environment_of(machine).items() if name in before}
+    return (
+        ""
+        if before == now
+        else f"that class would run in another environment. {describe_changes(before, now)}"
+    )

@@ -20,6 +20,7 @@ from typing import Any, Self, TypeVar
 import msgspec
 
 from raftlog.core.deployment import StoredNames
+from raftlog.core.entry import Entry
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership
 from raftlog.core.versions import FIRST_RELEASE, Versions
@@ -38,7 +39,7 @@ from raftlog.storage.segments.group_index import Stretch
 from raftlog.storage.snapshots import Manifest
 from raftlog.upgrade.comparison import Comparison, without_failing
 from raftlog.upgrade.moved_keys import KeySamples, find_moved_key
-from raftlog.upgrade.recorded_commands import recorded_commands, versions_up_to
+from raftlog.upgrade.recorded_commands import commands_in, recorded_commands, versions_up_to
 from raftlog.upgrade.recorded_results import RecordedResults, find_unreproduced
 from raftlog.upgrade.replay import RecordedCommand, Recording, Replayer, ReplayRequest
 from raftlog.upgrade.report import describe
@@ -104,6 +105,8 @@ class GroupHistory(msgspec.Struct, frozen=True):
     """The snapshots before `snapshot`, oldest first."""
     lacks_state: bool = False
     """Whether the group's state stems from earlier code, and the previous class has written no snapshot of it."""
+    entries: tuple[Entry, ...] = ()
+    """The entries themselves in place of `stretches`, if they come from another host."""
 
 
 class ProcessComparison:
@@ -281,6 +284,8 @@ class ProcessComparison:
             self._processes.enter_context(self._new)
 
     def _commands(self, history: GroupHistory, version: int) -> list[RecordedCommand]:
+        if history.entries:
+            return commands_in(history.entries, history.in_force, version)
         return recorded_commands(self._directory, history.group, history.stretches, history.in_force, version)
 
     def _find_loss(self, commands: list[RecordedCommand]) -> CheckOutcome | None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import msgspec
 
-from raftlog.core.entry import EntryKind, decode_commands
+from raftlog.core.entry import Entry, EntryKind, decode_commands
 from raftlog.core.ids import GroupId, Index
 from raftlog.core.membership import Membership, encode_membership
 from raftlog.core.versions import Versions
@@ -41,11 +41,15 @@ def recorded_commands(
     Raises:
         UnusableFile, OSError: the log cannot be read.
     """
+    entries = (entry for stretch in stretches for entry in read_entries(directory, group, stretch))
+    return commands_in(entries, in_force, old_version)
+
+
+def commands_in(entries: Iterable[Entry], in_force: Membership, old_version: int) -> list[RecordedCommand]:
+    """Return what `recorded_commands` does, for entries that are read already."""
     commands: deque[RecordedCommand] = deque(maxlen=MAX_COMMANDS)
-    for stretch in stretches:
-        for entry in read_entries(directory, group, stretch):
-            if entry.kind is not EntryKind.COMMANDS:
-                continue
+    for entry in entries:
+        if entry.kind is EntryKind.COMMANDS:
             commands.extend(
                 RecordedCommand(entry.index, ordinal, entry.log_time, command.machine_version, command.body)
                 for ordinal, command in enumerate(decode_commands(entry.payload))

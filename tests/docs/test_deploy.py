@@ -1,5 +1,6 @@
 """The files for systemd and Kubernetes fit the command line, and the probes fit the routes."""
 
+import json
 import re
 import subprocess
 from pathlib import Path
@@ -8,6 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
+from raftlog.cli.commands import check_release
 from raftlog.cli.commands.serve import command
 from raftlog.cli.exit_codes import Exit
 from raftlog.server import ServeOptions
@@ -52,6 +54,20 @@ def test_a_pod_has_started_once_the_next_pod_of_an_update_may_stop(pod: str, ask
         [*shell, f"POD={pod}; {refusing}{script}"], capture_output=True, text=True, check=False
     )
     assert (done.returncode, done.stdout) == ((1, f"may-stop {asked}\n") if asked else (0, ""))
+
+
+def test_the_pod_that_checks_a_release_has_the_files_rights_and_approvals_of_a_node() -> None:
+    pods, node = stateful_set()
+    pod = json.loads((DEPLOY / "check-release.json").read_text())["spec"]
+    (container,) = pod.pop("containers")
+    assert pod.items() <= pods["template"]["spec"].items()
+    assert container["securityContext"] == node["securityContext"]
+    assert container["resources"]["limits"] == node["resources"]["limits"]
+    assert all(item in node[key] for key in ("env", "volumeMounts") for item in container[key])
+    name, address, *flags = container["args"]
+    assert {"name": "DOMAIN", "value": address.removesuffix(":7001")} in node["env"]
+    assert parse_options(check_release.command, *flags)["accept_code"] == "results"
+    assert name == check_release.command.name
 
 
 def test_a_hung_pod_restarts_within_two_minutes() -> None:

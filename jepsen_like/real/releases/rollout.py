@@ -57,6 +57,7 @@ class Rollout:
         self._spare = NodeHost("n2", directory) if nodes == 1 else None
         """The host to which a single node moves. One of three nodes is wiped in place instead."""
         self.client = Host("client", directory)
+        self._workstation = Host("workstation", directory)
         self.addresses = [host.address for host in self._node_hosts]
         self._previous = Release()
         self._step: Step | None = None
@@ -97,6 +98,17 @@ class Rollout:
         """Arm the kills of a step."""
         self._step = step
         self._moments.clear()
+
+    async def check(self, release: Release) -> None:
+        """Run `raftlog check-release` in an environment that has only the release, and expect it to pass."""
+        self._workstation.install(release)
+        addresses = [host.address for host in self.hosts]
+        code, output = await self._workstation.run(
+            "-m", "raftlog", "check-release", "--accept-code=results", *addresses
+        )
+        if code:
+            raise Violation(f"`raftlog check-release` exits with {code}: {output}")
+        self._tally["checked releases"] += 1
 
     async def deploy(self, release: Release, method: Method, order: Sequence[int]) -> None:
         """Bring a release to the hosts at the positions `order`, and wait until the cluster has settled."""

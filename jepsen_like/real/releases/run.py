@@ -126,6 +126,7 @@ class _Cluster:
         return ""
 
     async def _release_once(self, step: Step) -> None:
+        await self._rollout.check(step.release)
         self._rollout.begin(step)
         if step.is_client_first:
             await self._restart_client(step.release)

@@ -113,6 +113,8 @@ class BackupOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Overwrite the file if it exists."""
     stall_timeout: float = 30.0
     """Seconds without progress after which the backup gives up."""
+    omitted: frozenset[GroupId] = frozenset()
+    """Groups other than 0 to leave out. Such a file can be read, but not restored."""
 
 
 class _StartOver(Exception):
@@ -538,7 +540,8 @@ class _GroupCopy:
             raise CannotBackUp(f"{torn[0]}. Leave out --latest, or add --accept-torn")
         if (empty := groups.empty_parents) and (cluster.omits_parents or cluster.has_leaderless_parent()):
             cluster.listed = msgspec.structs.replace(groups.without(empty), changes=groups.changes + 1)
-        self._writer.restart(msgspec.structs.replace(self._writer.header, groups=cluster.groups()))
+        copied = tuple(group for group in cluster.groups() if group not in self._options.omitted)
+        self._writer.restart(msgspec.structs.replace(self._writer.header, groups=copied))
 
     def _report(self, node: str, *, fetching: bool, done: int, total: int | None = None) -> None:
         if fetching or done:
