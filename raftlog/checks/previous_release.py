@@ -22,7 +22,7 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.machine.values.nodes import classes_of, walk_type
 from raftlog.machine.values.type_tree import type_tree
-from raftlog.util.annotations import hints_of
+from raftlog.machine.errors import MachineError, sent_fields, subclasses_of
 
 _PREFIX: Final = "_previous_release_"
 _numbers = count(1)
@@ -62,11 +62,11 @@ def shared_modules(old: type[StateMachine], new: type[StateMachine]) -> list[str
 def shared_definitions(machine: type[StateMachine], modules: Collection[str]) -> list[str]:
     """Name the classes from some modules that make up the state, the calls or the events of a class."""
     annotations = [*machine.emits, *(machine._state.saved_types.values() if machine._state else ())]
-    errors: set[type] = set()
+    errors: set[type[MachineError]] = set()
     for method in machine_methods(machine).values() if issubclass(machine, Machine) else ():
         annotations += method.call.shapes[0], method.call.result_type
-        errors.update(method.errors)
-    annotations += (hint for error in errors for hint in hints_of(error).values())
+        errors.update(method.errors, subclasses_of(method.errors))
+    annotations += (kind for error in errors for _, kind, _ in sent_fields(error))
     classes = {cls for each in annotations for node in walk_type(type_tree(each)) for cls in classes_of(node)}
     found = {base for cls in classes | errors for base in getattr(cls, "__mro__", ())}
     # A base class may add attributes and methods.

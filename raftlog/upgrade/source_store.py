@@ -388,6 +388,13 @@ def read_stored_class(folder: Path) -> StoredClass:
         raise CodeUnusable(f"the sources in {folder} cannot be read: {error}") from error
 
 
+def choose_stored_class(folder: Path, spec: str) -> None:
+    """Make `module:Class` the class that ran last in a copy of stored sources. Raises CodeUnusable or OSError."""
+    module, _, path = spec.partition(":")
+    index = msgspec.structs.replace(read_stored_class(folder), module=module, path=path)
+    (folder / _INDEX).write_bytes(msgspec.json.encode(index))
+
+
 def load_stored_class(folder: Path, spec: str = "") -> type[StateMachine]:
     """Import a stored class and return it. The process must not have imported other versions of its modules.
 

@@ -25,6 +25,7 @@ from raftlog.machine.saving.stream_format import SnapshotHead, StreamReader
 from raftlog.node.replay.file_readers import read_snapshot, read_stream
 from raftlog.storage.snapshots import Manifest
 from raftlog.upgrade.recorded_commands import MAX_BYTES, first_compared
+from raftlog.upgrade.source_store import CodeUnusable, choose_stored_class
 from raftlog.util.clock import SystemClock
 from raftlog.util.private_files import FOLDER_MODE, private_opener
 
@@ -148,10 +149,13 @@ class ClusterCopy:
             return running
 
         running = await self._ask(group, download)
-        if not (folder := self.folder / "code" / running.sources_id).exists():
-            folder.mkdir(FOLDER_MODE, parents=True)
-            for file in running.sources:
-                _write(folder / file.name, file.content)
+        (folder := self.folder / f"code-{group}" / running.sources_id).mkdir(FOLDER_MODE, parents=True)
+        for file in running.sources:
+            _write(folder / file.name, file.content)
+        try:
+            choose_stored_class(folder, code.spec)
+        except CodeUnusable as error:
+            raise NotAvailable(str(error)) from error
         return folder
 
     async def recent_entries(self, operator: Operator, group: GroupId, max_entries: int) -> tuple[Entry, ...]:

@@ -61,14 +61,14 @@ def check_state(
         state = yield from _take_over(takeover, copy, on_progress)
         takeover.forget()
         yield from (_finding_of(change, approved) for change in takeover.changes)
-        is_migration = machine.version > copy.head.machines[-1][1]
+        is_migration = machine.version > in_force.command_version or copy.head.failed_migration is not None
         if state is not None:
             discard_machine(applier.machine)
             applier.install(state)
             yield from _check_handlers(machine, applier)
         if is_migration and (state is None or takeover.skipped):
             yield Finding(Severity.UNCHECKED, "the migration, because the class cannot restore the state")
-        elif type(applier.machine).version < machine.version:
+        elif is_migration:
             on_progress("migrating", None)
             # A timer that was reported above must not hide the outcome of the migration.
             reported = frozenset(change.digest for change in takeover.changes)
