@@ -18,11 +18,11 @@ from types import CodeType, ModuleType
 from typing import Final
 
 from raftlog.machine.code.sources import is_foreign, sources_of
+from raftlog.machine.errors import MachineError, sent_fields, subclasses_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.machine.values.nodes import classes_of, walk_type
 from raftlog.machine.values.type_tree import type_tree
-from raftlog.machine.errors import MachineError, sent_fields, subclasses_of
 
 _PREFIX: Final = "_previous_release_"
 _numbers = count(1)

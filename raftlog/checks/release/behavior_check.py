@@ -75,6 +75,6 @@ def check_keys(
     except NotCompared as reason:
         has_key, why_not_compared = has_key and isinstance(reason, ClassUnusable), str(reason)
     if moved:
-        yield Finding(Severity.OBSTACLE, moved, "restore the keys, or calls will miss the existing data")
+        yield Finding(Severity.OBSTACLE, moved, "keep the key of each call as it is")
     elif why_not_compared and not has_key:
         yield Finding(Severity.UNCHECKED, f"whether keys stay in their shards: {why_not_compared}")

@@ -14,7 +14,7 @@ import pytest
 
 from raftlog.client.cluster_file import reserve_ports
 from tests.support.polling import wait_until
-from tests.support.processes import CommandResult, raftlog, run_program, running_node
+from tests.support.processes import CommandResult, raftlog, run_program, running_node, succeed
 
 pytestmark = pytest.mark.real
 
@@ -166,7 +166,7 @@ def test_all_obstacles_are_listed_at_once(cluster: Cluster) -> None:
     assert "ready-made" in found(report, "kv", "note")[0]
 
 
-@pytest.mark.slow
+@pytest.mark.accept
 def test_the_migration_runs_on_the_real_state_of_each_shard(cluster: Cluster) -> None:
     report = cluster.check(SHOP + MIGRATION)
     [failure, success] = next(each["findings"] for each in report["machines"] if each["name"] == "carts")
@@ -226,6 +226,51 @@ def test_a_check_that_cannot_run_is_no_pass(tmp_path: Path) -> None:
         report = cluster.check(edited(("return 1", "return 2")), "")
     assert (report["exit"], found(report, "shop", "obstacle")) == (3, [])
     assert "no node has the sources" in found(report, "shop", "unchecked")[0]
+
+
+LIBRARY = """
+from typing import Annotated
+
+from raftlog import ByKey, Machine, SqlMachine, command, query
+
+
+class Shop(Machine):
+    seen: Annotated[dict[str, int], ByKey]
+
+    def __init__(self) -> None:
+        self.seen = {}
+
+    @command(shard_by=lambda call: call.user.lower())
+    def see(self, user: str) -> None:
+        self.seen[user.lower()] = 1
+
+    @query(shard_by="user")
+    def item(self, user: str) -> None: ...
+
+
+class Loans(SqlMachine):
+    migrations = ("create table loans (book integer)",)
+
+    @command
+    def lend(self, book: int) -> None:
+        self.db.execute("insert into loans values (?)", (book,))
+"""
+
+
+@pytest.mark.accept
+def test_sql_migrations_and_the_keys_of_a_split_state_machine_are_checked(tmp_path: Path) -> None:
+    with (cluster := Cluster(tmp_path)).running(LIBRARY):
+        succeed("machine", "add", "loans=checked_shop:Loans", "--node", cluster.address)
+        succeed("machine", "split", "shop", "--shards=2", "--replicas=1", "--yes", "--node", cluster.address)
+        for words in (("loans", "lend", "1"), ("loans", "lend", "1"), ("shop", "see", "Ada")):
+            assert cluster.call(*words).code == 0
+        indexed = LIBRARY.replace('integer)",', 'integer)", "create index books on loans (book)"')
+        assert cluster.check(indexed, "")["passed"]
+        report = cluster.check(
+            indexed.replace("create index", "create unique index").replace("lower", "upper")
+        )
+    assert "UNIQUE constraint failed" in found(report, "loans", "obstacle")[0]
+    assert "now has the key 'ADA'" in found(report, "shop", "obstacle")[0]
 
 
 def test_without_a_cluster_the_exit_code_says_so() -> None:
