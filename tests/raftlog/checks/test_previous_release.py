@@ -1,5 +1,6 @@
 """`check_upgrade` compares every module of a release, and not only that of the class."""
 
+import runpy
 import sys
 from decimal import Decimal
 from importlib import import_module
@@ -71,13 +72,14 @@ def test_a_change_in_another_module_is_found(releases, old, new, text):
         check_upgrade("previous", releases(MODELS.replace(old, new)))
 
 
-def test_the_reproduction_can_be_pasted(releases):
+def test_the_reproduction_can_be_pasted(releases, tmp_path):
     new = releases(MODELS.replace("return 1", "return 2"))
     with pytest.raises(CheckFailed) as failed:
         check_upgrade("previous", new)
     message, _, source = str(failed.value).partition("\n  the fewest calls that show it:\n")
+    (pasted := tmp_path / "pasted.py").write_text(dedent(source))
     with pytest.raises(CheckFailed) as again:
-        exec(dedent(source), {"check_upgrade": check_upgrade, "Shop": new})
+        runpy.run_path(str(pasted), {"check_upgrade": check_upgrade, "Shop": new})
     assert str(again.value) == message
 
 
