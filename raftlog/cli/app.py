@@ -48,6 +48,7 @@ _COMMANDS_BY_TASK = {
         "init": "Form a cluster from waiting nodes.",
         "cert": "Create a certificate authority and TLS certificates.",
         "token": "Generate a token for a client without a certificate.",
+        "version": "Show the version.",
     },
     "Operate a cluster": {
         "member": "Show, add, remove and replace members of a running cluster.",
@@ -60,7 +61,6 @@ _COMMANDS_BY_TASK = {
         "handlers": "Show the backlog of event handlers, or skip an event.",
         "snapshot": "Make nodes take a snapshot now.",
         "compare": "Check that all nodes have the same state.",
-        "version": "Show the version.",
     },
     "Back up, and read the past": {
         "backup": "Back up a running cluster, or verify a backup.",

@@ -186,6 +186,7 @@ OFFLINE = {
     "salvage": "{files}/n1 --accept-loss {name}",
 }
 NO_EXISTING_NAME = {
+    "check-release",
     "new",
     "cluster",
     "serve",
