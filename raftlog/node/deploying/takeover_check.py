@@ -34,7 +34,7 @@ class TakeoverCheck:
         self._context = replica.context
         self._applier = replica.applier
         self._takeover = Takeover(replica.applier, approved=approved)
-        # The takeover has reference cycles, and keeps files. A strong reference could lead back here, and leak the node.
+        # The takeover has reference cycles, and keeps files. A strong reference could lead here, and leak the node.
         weakref.finalize(self, _forget, weakref.ref(self._takeover))
         self.converted: tuple[str, float] | None = None
         """The table that is being converted, and the share of its rows that is done."""
