@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from raftlog.core.deployment import RELEASE, Code
+from raftlog.core.deployment import Code
 from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
 from raftlog.core.membership import Membership
@@ -42,7 +42,7 @@ from raftlog.server.options import ServeOptions
 from raftlog.server.startup_progress import StartupProgress
 from raftlog.storage import Wal
 from raftlog.storage.result_log import Header
-from raftlog.upgrade.code_era import CodeEra, has_sources_of, last_era
+from raftlog.upgrade.code_era import CodeEra, has_sources_of, last_era, why_environment_differs
 from raftlog.upgrade.source_store import CodeUnusable, SourceStore, read_stored_class, remove_ended_code
 from raftlog.upgrade.stored_codes import ACCEPT_RESULTS
 from raftlog.util.resource_errors import one_thread_executor
@@ -325,9 +325,12 @@ class UpgradeCheck:
         self._skipped_checks.report(name, cause, self.group)
 
     def rejection(
-        self, difference: str, name: str, remedy: str = "", *, is_behavior: bool = False
+        self, difference: str, name: str, remedy: str = "", *, is_behavior: bool = False, approval: str = ""
     ) -> CannotServe:
-        """Return the error that stops the node because of a difference in the state machine or shard `name`."""
+        """Return the error that stops the node because of a difference in the state machine or shard `name`.
+
+        `approval` is the further value of `--accept-code` that the losses in `difference` need.
+        """
         assert self.before is not None, "only a changed class is rejected"
         outcome = (
             "The node has stopped before it became ready"
@@ -349,7 +352,7 @@ class UpgradeCheck:
             )
         return CannotServe(
             f"{machine_label}{difference}. {changed}{outcome}: {remedy}. In an emergency --accept-code "
-            f"{self.codes} starts it all the same"
+            f"{self.codes}{approval and ','}{approval} starts it all the same"
         )
 
     def store_sources(self) -> None:
@@ -387,9 +390,12 @@ class _Objection(NamedTuple):
     remedy: str = ""
     is_behavior: bool = False
     moves_keys: bool = False
+    approval: str = ""
 
     def error(self) -> CannotServe:
-        return self.check.rejection(self.difference, self.name, self.remedy, is_behavior=self.is_behavior)
+        return self.check.rejection(
+            self.difference, self.name, self.remedy, is_behavior=self.is_behavior, approval=self.approval
+        )
 
 
 class MachineCheck:
@@ -506,16 +512,7 @@ class MachineCheck:
         """Return why the stored class would not show what the group's commands do, or ""."""
         if not check.is_before_in_force:
             return "other code has been deployed since that class ran here"
-        if (code := check.era.code) is None:
-            return ""
-        ignored = {RELEASE, *code.per_host, *code.details.difference(environment_of(self._machine))}
-        before = {name: value for name, value in code.environment or () if name not in ignored}
-        now = {name: value for name, value in environment_of(self._machine).items() if name in before}
-        return (
-            ""
-            if before == now
-            else f"that class would run in another environment. {describe_changes(before, now)}"
-        )
+        return "" if check.era.code is None else why_environment_differs(check.era.code, self._machine)
 
     async def check_recorded_routes(self, wal: Wal) -> None:
         """Check that the class keeps its recorded commands in their shards, if a library or file has changed.
@@ -724,7 +721,13 @@ class MachineCheck:
         if outcome is None or check.group not in wal.groups():
             return None
         if outcome.difference:
-            return _Objection(check, outcome.difference, check.name, is_behavior=outcome.is_behavior)
+            return _Objection(
+                check,
+                outcome.difference,
+                check.name,
+                is_behavior=outcome.is_behavior,
+                approval=outcome.approval,
+            )
         check.log("the changed class behaves like the previous class", commands=outcome.commands)
         return None
 
@@ -739,9 +742,9 @@ class MachineCheck:
         if loss := await session.run(
             check, _CLASS, session.comparison.find_loss, check.before, history, recorded
         ):
-            difference = f"{loss} ({_NOT_COMPARED}: {reason})"
+            difference = f"{loss.difference} ({_NOT_COMPARED}: {reason})"
             remedy = "start it with the class as it was, or correct the new one"
-            return _Objection(check, difference, check.name, remedy)
+            return _Objection(check, difference, check.name, remedy, approval=loss.approval)
         return None
 
     def _history(
