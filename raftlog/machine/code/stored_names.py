@@ -25,6 +25,7 @@ from xxhash import xxh3_64_hexdigest, xxh32_hexdigest
 
 from raftlog.core.deployment import StoredNames
 from raftlog.machine.atomic.value_codec import describe_type, runs_user_code
+from raftlog.machine.errors import TAG_FIELD
 from raftlog.machine.handler import handlers_of
 from raftlog.machine.masking import has_secrets
 from raftlog.machine.saving.plain_data import split_map
@@ -431,7 +432,8 @@ def _message_types(machine: type[StateMachine]) -> dict[str, Any]:
 
 
 def _signature(kind: Any) -> str:
-    return xxh3_64_hexdigest(describe_type(type_tree(kind)).encode())
+    # Stored records give the tag of a call msgspec's default name.
+    return xxh3_64_hexdigest(describe_type(type_tree(kind)).replace(repr(TAG_FIELD), "'type'", 1).encode())
 
 
 def _at_version(classes: Mapping[int, Mapping[str, Any]], version: int) -> Mapping[str, Any]:
