@@ -29,6 +29,7 @@ from raftlog.client.subscription_errors import SubscriptionRefused as Subscripti
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
 from raftlog.core.topology import GroupName
 from raftlog.machine.call_errors import CallError
+from raftlog.machine.call_layout import outline_of
 from raftlog.machine.directory import MachineDirectory, ServedMachine, event_name
 from raftlog.machine.event import (
     BEGINNING,
@@ -42,6 +43,7 @@ from raftlog.machine.event import (
 )
 from raftlog.machine.invalid_defaults import lenient_decoder
 from raftlog.machine.shard_key import has_shard_tag, shard_of_key
+from raftlog.machine.values.type_tree import type_tree
 from raftlog.transport.client.frames import (
     SHARDED,
     SPLIT,
@@ -139,6 +141,7 @@ class Subscription[E: AnyEvent]:
         self._decoders: Mapping[str, Callable[[bytes], E]] = {
             kind.__name__: lenient_decoder(kind) for kind in kinds
         }
+        self._outlines = encode_rows([outline_of(type_tree(kind), kind.__name__) for kind in kinds])
         self._prefix = prefix
         self._group = group
         self._kinds = tuple(map(event_name, kinds))
@@ -239,7 +242,8 @@ class Subscription[E: AnyEvent]:
         Raises:
             Compacted: the next events have been deleted.
             HistoryChanged: the start position belongs to another history.
-            SubscriptionRefused: no node will serve the subscription.
+            SubscriptionRefused: no node will serve the subscription, or the next event is of a release whose fields the
+                client's class would misread.
             TooManySubscribers: every node that could serve the subscription is full.
             ValueError: an event does not match the client's version of its class.
             CallFailed: the subscription was not entered, and `start=NOW` could not be resolved.
@@ -602,6 +606,7 @@ class Subscription[E: AnyEvent]:
             start=self._next,
             prefix=self._prefix,
             kinds=encode_rows(tuple(self._decoders)),
+            outlines=self._outlines,
             silence_ms=round(SILENCE_TIMEOUT * 1_000),
         )
 

@@ -1,43 +1,58 @@
-"""Remembers the fields and parameters that deployments have removed from calls, which old callers may still send.
+"""Remembers what deployments have changed in calls, which old callers may still send, and in outputs.
 
 Nothing else tells a removed field from a field that is yet to be deployed. Each switch carries the history on, in its
-`StoredNames`. Going back to an earlier code undoes the history since, so that the fields of the withdrawn code count
+`StoredNames`. Going back to an earlier code undoes the removals since, so that the fields of the withdrawn code count
 as new again.
 
-A release that drops a name from a method's arguments and adds another may have renamed it. Such a name does not count
-as removed, so a call that uses the name is rejected.
+A release that drops a name from a method's arguments and adds another may have renamed it. Such a name counts as
+*replaced* instead of removed, so a call that uses the name is rejected.
+
+Remembered results and retained events outlive their code, so the history also keeps the outlines of earlier outputs.
 """
 
 import re
-from collections.abc import Collection, Iterator
-from contextlib import suppress
+import zlib
+from collections.abc import Collection, Mapping, Sequence
 from functools import lru_cache, partial
-from typing import Any, Final
+from typing import Final, NamedTuple
 
 import msgspec
 
 from raftlog.core.deployment import Code, Deployment, StoredNames
-from raftlog.machine.call_layout import has_replaced_field, paths_in
-from raftlog.machine.command_catalog import decode_catalog
+from raftlog.core.ids import Index
+from raftlog.machine.call_layout import Part, compare, outline_of, paths_in, why_misread
+from raftlog.machine.result import Kind, Result
 from raftlog.machine.state_kinds import unwrapped_class, unwrapped_machine
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods, method_name_in
-from raftlog.machine.values.codec import TYPE_KEY
+from raftlog.machine.values.type_tree import type_tree
+from raftlog.past.catalog_paths import catalog_paths
 
 _LABEL: Final = "calls"
 _MAX_CODES: Final = 100
 """How many earlier codes are told apart. What older codes have removed is kept for good."""
+_THIS_SWITCH: Final = (1 << 63) - 1
+"""Stands for the index of the switch that holds a history."""
+_REPLACED: Final = "!"
+"""The prefix that marks a replaced path among the removed paths."""
+
+
+class Era(NamedTuple):
+    """The outlines that one output has from an index on: that of the newest class, and those of its predecessors."""
+
+    since: Index
+    outlines: tuple[Part, ...]
 
 
 class _History(msgspec.Struct):
     paths: list[str] = []
     """The paths of the code in force (`raftlog.machine.call_layout`)."""
     codes: list[tuple[str, list[str]]] = []
-    """The codes that lead to the code in force, oldest first, each with the paths that it has removed."""
+    """The codes that lead to the code in force, oldest first, each with the paths that it has removed or replaced."""
     signatures: dict[str, int] = {}
     """The signatures of the code in force, by the names and aliases of its methods."""
-    former_results: list[str] = []
-    """The paths in results that only other codes had. Going back keeps them, as it keeps the remembered results."""
+    outputs: bytes = b""
+    """The compressed eras of each output by its path. Going back keeps them, as it keeps results and events."""
     approved_timers: list[str] = []
     """The commands whose pending timers the migration to the code in force may misread, as an operator has approved."""
 
@@ -48,44 +63,62 @@ def call_history(
     before: Deployment | None,
     catalog: bytes,
     *,
+    running_version: int = 0,
     approved_timers: Collection[str] = (),
 ) -> StoredNames:
     """Return the history for a switch from `before` to `code`, whose class is `machine`.
 
-    The members' `catalog` stands in for the code `before` if the log has no history for that code.
+    The members' `catalog` stands in for the code `before` if the log has no history for that code. The predecessors
+    from `running_version` on may still run after the switch.
     """
     if not issubclass(machine := unwrapped_class(machine), Machine):
         return ()
     calls = {name: method.call for method in machine_methods(machine).values() for name in method.call.ids}
     paths = {path for name, call in calls.items() for path in paths_in(call.layout, name)}
     logged = _history_in(before)
-    history = logged or _History(sorted(_catalog_paths(catalog)))
+    history = logged or _History(sorted(catalog_paths(catalog)))
     extended = _extended_methods(paths, history.paths, has_names=logged is not None)
-    paths |= _result_paths(machine)
+    outputs, rearranged = dict(_outputs_in(before)), set[str]()
+    for path, versions in _outputs_by_version(machine).items():
+        newest = versions[0][1]
+        paths.update(inner for layout in newest.alternatives for inner in paths_in(layout, path))
+        running = _distinct([newest, *(part for version, part in versions if version >= running_version)])
+        former = outputs[path][-1].outlines[:1] if path in outputs else running
+        if before is not None and any(compare(newest, each, path).is_rearranged for each in former):
+            rearranged.add(f"{_method_in(path)}/result")
+        # Any predecessor may have written the outputs from before the history.
+        eras = outputs.get(path) or [Era(0, _distinct([part for _, part in versions]))]
+        outputs[path] = eras if eras[-1].outlines == running else _merged([*eras, Era(_THIS_SWITCH, running)])
     ids, own = [id for id, _ in history.codes], code.id_of_all_hosts
     if own in ids:
         codes = history.codes[: ids.index(own) + 1]
     else:
         # A path of a removed method needs no entry: the whole call fails.
-        gone = {path for path in history.paths if path not in paths and _method_in(path) in calls}
-        replaced = {path for path in gone if _method_in(path) in extended and not _is_in_result(path)}
-        codes = [(id, sorted({*removed} - replaced)) for id, removed in (*history.codes, (own, gone))]
+        gone = {path for path in history.paths if path not in paths and _method_in(path) in ("", *calls)}
+        replaced = {path for path in gone if _method_in(path) in extended and not _is_in_output(path)}
+        gone |= {_REPLACED + path for path in replaced | rearranged}
+        # A path that a code has again starts anew.
+        void = replaced | {_REPLACED + path for path in paths}
+        codes = [(id, sorted({*removed} - void)) for id, removed in (*history.codes, (own, gone))]
     if len(codes) > _MAX_CODES:
         codes[:2] = [(codes[1][0], sorted({*codes[0][1], *codes[1][1]}))]
-    former = {*history.former_results, *filter(_is_in_result, history.paths)}
-    predecessor = machine._predecessor
-    while predecessor is not None:
-        former |= _result_paths(predecessor)
-        predecessor = predecessor._predecessor
     signatures = {name: call.signature_hash for name, call in calls.items()}
-    history = _History(sorted(paths), codes, signatures, sorted(former - paths), sorted(approved_timers))
+    packed = zlib.compress(msgspec.msgpack.encode(outputs))
+    history = _History(sorted(paths), codes, signatures, packed, sorted(approved_timers))
     return ((_LABEL, (("", msgspec.json.encode(history).decode()),)),)
 
 
 def removed_paths(deployment: Deployment | None) -> frozenset[str]:
-    """Return the paths that the calls of an earlier code had, and those of the code in force lack."""
+    """Return the paths that an earlier code had, and that the code in force lacks without a replacement."""
     history = _history_in(deployment) or _History()
-    return frozenset(path for _, removed in history.codes for path in removed).difference(history.paths)
+    paths = (path for _, removed in history.codes for path in removed if not path.startswith(_REPLACED))
+    return frozenset(paths).difference(history.paths)
+
+
+def replaced_paths(deployment: Deployment | None) -> frozenset[str]:
+    """Return the paths of arguments that a code may have renamed, and `NAME/result` if that holds for an output."""
+    codes = (_history_in(deployment) or _History()).codes
+    return frozenset(path[1:] for _, removed in codes for path in removed if path.startswith(_REPLACED))
 
 
 def signature_in_force(deployment: Deployment | None, name: str) -> int | None:
@@ -103,35 +136,52 @@ def timers_approved_in(deployment: Deployment) -> list[str]:
     return (_history_in(deployment) or _History()).approved_timers
 
 
-def would_misread(machine: StateMachine, deployment: Deployment | None, call: bytes, result: bytes) -> bool:
-    """Return whether the remembered result of a call has a field that the running class may have renamed."""
-    if deployment is None or not (former := _former_results(deployment.names)):
+def eras_of(deployment: Deployment | None, path: str) -> Sequence[Era]:
+    """Return the eras of an output, oldest first; none if the log has no history for the output."""
+    return _outputs_in(deployment).get(path, ())
+
+
+def would_misread(machine: StateMachine, deployment: Deployment | None, call: bytes, result: Result) -> bool:
+    """Return whether the running class would misread the remembered result or error of a call."""
+    output = "result" if result.kind is Kind.OK else method_name_in(result.body)
+    eras = eras_of(deployment, path := f"{method_name_in(call)}/{output}")
+    writers = _distinct([outline for era in eras for outline in era.outlines])
+    if len(writers) < 2 or not isinstance(machine := unwrapped_machine(machine), Machine):
         return False
-    if not isinstance(machine := unwrapped_machine(machine), Machine) or not (
-        method := machine.method_in(call)
-    ):
+    if (method := machine.method_in(call)) is None:
         return False
-    path = f"{method_name_in(call)}/result"
-    return any(each.startswith(path) for each in former) and has_replaced_field(
-        result, method.call.result_outline, path, former
-    )
+    # Replicas may know different subclasses of the declared errors, so the log gives the outline of a subclass.
+    is_declared = output in ("result", *(error.__name__ for error in method.errors))
+    own = (part for part in method.call.outputs if is_declared and part.name == output)
+    reader = next(own, eras[-1].outlines[0])
+    return bool(why_misread(result.body, [(each, compare(each, reader, path).reason) for each in writers]))
 
 
-@lru_cache(maxsize=16)
-def _former_results(names: StoredNames) -> frozenset[str]:
-    entry = dict(names).get(_LABEL)
-    return frozenset(msgspec.json.decode(entry[0][1], type=_History).former_results if entry else ())
-
-
-def _result_paths(machine: type[StateMachine]) -> set[str]:
+def _outputs_by_version(machine: type[StateMachine]) -> dict[str, list[tuple[int, Part]]]:
+    """Return the outline of each output by its path, followed by the outlines in the class's predecessors."""
     methods = machine_methods(machine).values() if issubclass(machine, Machine) else ()
-    return {
-        path
+    outlines = {f"/{kind.__name__}": outline_of(type_tree(kind), kind.__name__) for kind in machine.emits}
+    outlines |= {
+        f"{name}/{part.name}": part
         for method in methods
         for name in method.call.ids
-        for layout in method.call.result_outline.alternatives
-        for path in paths_in(layout, f"{name}/result")
+        for part in method.call.outputs
     }
+    earlier = {} if machine._predecessor is None else _outputs_by_version(machine._predecessor)
+    return earlier | {
+        path: [(machine.version, part), *earlier.get(path, ())] for path, part in outlines.items()
+    }
+
+
+def _distinct(outlines: Sequence[Part]) -> tuple[Part, ...]:
+    return tuple(dict.fromkeys(outlines))
+
+
+def _merged(eras: list[Era]) -> list[Era]:
+    """Limit the number of eras, by joining the oldest two."""
+    if len(eras) <= _MAX_CODES:
+        return eras
+    return [Era(0, _distinct([*eras[0].outlines, *eras[1].outlines])), *eras[2:]]
 
 
 def _extended_methods(paths: Collection[str], before: Collection[str], *, has_names: bool) -> set[str]:
@@ -149,33 +199,32 @@ def _method_in(path: str) -> str:
     return path.partition("/")[0]
 
 
-def _is_in_result(path: str) -> bool:
-    return path.partition("/")[2].startswith("result")
+def _is_in_output(path: str) -> bool:
+    return not path.partition("/")[2][:1].isdigit()
 
 
 def _history_in(deployment: Deployment | None) -> _History | None:
+    """Return a deployment's history, which the caller must not change."""
     entry = None if deployment is None else dict(deployment.names).get(_LABEL)
-    return msgspec.json.decode(entry[0][1], type=_History) if entry else None
+    return _decode_history(entry[0][1]) if entry else None
 
 
-def _catalog_paths(catalog: bytes) -> set[str]:
-    """Return the paths of the fields in a catalog. It has no names of parameters, and no queries."""
+_decode_history = lru_cache(maxsize=16)(msgspec.json.Decoder(_History).decode)
 
-    def fields(shape: Any, path: str) -> Iterator[str]:
-        for item in shape if isinstance(shape, list) else ():
-            yield from fields(item, path)
-        for name, inner in shape.items() if isinstance(shape, dict) else ():
-            if name == TYPE_KEY and isinstance(inner, dict):
-                yield from fields([*inner.values()], path)
-            elif not str(name).startswith("$"):
-                yield f"{path}.{name}"
-                yield from fields(inner, f"{path}.{name}")
 
-    with suppress(ValueError):  # the members have not agreed on a catalog
-        return {
-            path
-            for name, shapes in decode_catalog(catalog).items()
-            for position, shape in enumerate(shapes, 1)
-            for path in (f"{name}/{position}", *fields(shape, f"{name}/{position}"))
-        }
-    return set()
+def _outputs_in(deployment: Deployment | None) -> Mapping[str, list[Era]]:
+    history = _history_in(deployment)
+    return (
+        _decode_outputs(history.outputs, deployment.since)
+        if deployment and history and history.outputs
+        else {}
+    )
+
+
+@lru_cache(maxsize=64)
+def _decode_outputs(packed: bytes, since: Index) -> Mapping[str, list[Era]]:
+    outputs = msgspec.msgpack.decode(zlib.decompress(packed), type=dict[str, list[Era]])
+    # This resolves `_THIS_SWITCH`. A new shard also dates back the switches that have followed its parent's seal.
+    return {
+        path: [era._replace(since=min(era.since, since)) for era in eras] for path, eras in outputs.items()
+    }

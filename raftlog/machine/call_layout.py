@@ -4,10 +4,10 @@ Decoders skip the fields that they do not know, so decoding cannot show that a v
 
 A *path* names a place in a call: `pay/1.currency` is the field `currency` of the first argument of `pay`. Containers
 and unions add no step. A place that is encoded by position also has a path with its name, such as `pay/2=note`.
-The paths in the result of `pay` begin with `pay/result`.
+The paths in an *output* begin with `pay/result` for a result, `pay/Short` for an error, and `/Paid` for an event.
 
-An *outline* is a layout that says only which fields have defaults, and has no rules. It serves for results and events,
-which nothing rewrites.
+An *outline* is a layout that says only which fields have defaults, and has no rules. It serves for outputs, which
+nothing rewrites.
 """
 
 import copy
@@ -103,6 +103,8 @@ class Conversion(NamedTuple):
     """Rewrites a value so that it means the same to the reader. Raises UnknownPart if this value has no such form."""
     reason: str
     """Why the reader must not decode the writer's bytes as they are, or "". A reason names a field."""
+    is_rearranged: bool = False
+    """Whether a field may have been renamed or has moved, so that neither side can read the other's values."""
 
 
 def compare(writer: Part, reader: Part, path: str, removed: Collection[str] = ()) -> Conversion:
@@ -128,12 +130,28 @@ def compare(writer: Part, reader: Part, path: str, removed: Collection[str] = ()
     else:
         reason = f"`{gaps[_Gap.MOVED]}` has another position" if _Gap.MOVED in gaps else ""
     fitting = _Fitting(() if is_replaced else removed)
-    return Conversion(partial(fitting.whole, own=writer, accepted=reader, path=path), reason)
+    return Conversion(
+        partial(fitting.whole, own=writer, accepted=reader, path=path),
+        reason,
+        is_replaced or _Gap.MOVED in gaps,
+    )
 
 
 def compare_calls(writer: Layout, reader: Layout, removed: Collection[str]) -> Conversion:
     """Compare two layouts of a whole call. The reader's name for the method begins the paths."""
     return compare(Part("", (writer,)), Part("", (reader,)), str(reader.tag), removed)
+
+
+def why_misread(data: bytes, reasons: Sequence[tuple[Part, str]]) -> str:
+    """Return the reason that applies to a value which one of several writers has encoded, or "".
+
+    `reasons` has each writer with its reason from `compare`. The value counts as that of the writer whose fields it
+    matches best. A value that matches a harmless writer as well, such as an empty list, is harmless.
+    """
+    if len({reason for _, reason in reasons}) == 1:
+        return reasons[0][1]
+    distances = ((sum(1 for _ in _gaps_within(data, writer, "")), reason) for writer, reason in reasons)
+    return min(distances, default=(0, ""))[1]
 
 
 def outline_of(node: shapes.Type, name: str) -> Part:
@@ -248,7 +266,10 @@ def paths_in(layout: Layout, path: str) -> Iterator[str]:
 
 def has_fields(part: Part) -> bool:
     """Return whether the values of a part may hold an object."""
-    return any(inner.name or has_fields(inner) for layout in part.alternatives for inner in layout.parts)
+    return any(
+        layout.form is Form.NAMED or any(inner.name or has_fields(inner) for inner in layout.parts)
+        for layout in part.alternatives
+    )
 
 
 class _Gap(Enum):
@@ -260,6 +281,7 @@ class _Gap(Enum):
     REQUIRED = auto()
     DROPPED = auto()
     MOVED = auto()
+    RETYPED = auto()
 
 
 def _gaps(writer: Part, reader: Part, path: str, label: str) -> Iterator[tuple[_Gap, str, str]]:
@@ -268,7 +290,7 @@ def _gaps(writer: Part, reader: Part, path: str, label: str) -> Iterator[tuple[_
         if (other := _counterpart(own, writer, reader)) is None:
             continue
         if own.form in (Form.ITEMS, Form.DICT):
-            for part, target in zip(own.parts, other.parts, strict=True):
+            for part, target in zip(own.parts, other.parts, strict=False):
                 yield from _gaps(part, target, path, label)
             continue
         is_array = own.form is Form.POSITIONAL
@@ -306,50 +328,41 @@ def _path_of(layout: Layout, position: int, path: str) -> str:
     return f"{path}.{layout.parts[position].name}"
 
 
-def find_ignored_field(data: bytes, layout: Layout, path: str, removed: Collection[str]) -> str:
-    """Return the path of a field in an encoded value that decoding would skip and that is not `removed`, or ""."""
-    skipped = (place for gap, place in _gaps_in(data, layout, path) if gap is _Gap.SURPLUS)
-    return next((place for place in skipped if place not in removed), "")
+def ignored_fields(data: bytes, layout: Layout, path: str) -> Iterator[str]:
+    """Yield the paths of the fields in an encoded value that decoding would skip."""
+    return (place for gap, place in _gaps_in(data, layout, path) if gap is _Gap.SURPLUS)
 
 
-def has_replaced_field(data: bytes, reader: Part, path: str, former: Collection[str]) -> bool:
-    """Apply the rule of `compare` for renames to a value whose writer is unknown, but had the `former` paths."""
-    layout, content = _type_of(data, reader.alternatives)
-    gaps = {
-        gap for gap, place in _gaps_in(content, layout, path) if gap is not _Gap.SURPLUS or place in former
-    }
-    return gaps == {_Gap.SURPLUS, _Gap.OPTIONAL}
+def _gaps_within(data: bytes, part: Part, path: str) -> Iterator[tuple[_Gap, str]]:
+    layout, content = _type_of(data, part.alternatives)
+    if not layout.name and (_is_map(content) or _is_array(content)):
+        yield _Gap.RETYPED, path
+    yield from _gaps_in(content, layout, path)
 
 
 def _gaps_in(data: bytes, layout: Layout, path: str) -> Iterator[tuple[_Gap, str]]:
-    """Yield the paths of the fields that only an encoded value has, and of the named fields that it lacks."""
-    found: Iterable[tuple[str, bytes | Raw, Part | None]] = ()
-    if layout.form in (Form.NAMED, Form.MODEL) and _is_map(data):
-        items, known = split_map(data) or [], {part.name: part for part in layout.parts}
-        names = [*map(msgspec.msgpack.decode, items[::2])]
-        yield from ((_Gap.OPTIONAL, f"{path}.{name}") for name in known if name not in (*names, EXTRA_KEY))
-        fields = zip(names, items[1::2], strict=True)
-        found = (
-            (f"{path}.{name}", item, known.get(name))
-            for name, item in fields
-            if name not in (layout.tag_field, UNSET_KEY)
-        )
-    elif layout.form is Form.POSITIONAL and _is_array(data):
+    """Yield the differences between an encoded value, as the writer, and a layout."""
+    if layout.form in (Form.ITEMS, Form.DICT):
+        if any(map(has_fields, layout.parts)):
+            items = _split_array(data) if layout.form is Form.ITEMS else split_map(data) or []
+            for item, part in zip(items, cycle(layout.parts)):
+                yield from _gaps_within(bytes(item), part, path)
+        return
+    if layout.form is Form.POSITIONAL and _is_array(data):
         first = int(layout.tag is not None)
-        pairs = enumerate(
-            zip(_split_array(data)[first:], chain(layout.parts, repeat(None)), strict=False), first
-        )
-        found = ((f"{path}/{at}", item, part) for at, (item, part) in pairs)
-    elif layout.form is Form.ITEMS and _is_array(data):
-        found = zip(repeat(path), _split_array(data), cycle(layout.parts))
-    elif layout.form is Form.DICT and _is_map(data):
-        found = zip(repeat(path), split_map(data) or (), cycle(layout.parts))
-    for place, item, part in found:
-        if part is None:
-            yield _Gap.SURPLUS, place
-        elif any(each.parts for each in part.alternatives):
-            inner, content = _type_of(bytes(item), part.alternatives)
-            yield from _gaps_in(content, inner, place)
+        sent = {f"{path}/{at}": item for at, item in enumerate(_split_array(data)[first:], first)}
+    elif layout.form in (Form.NAMED, Form.MODEL):
+        items = split_map(data) or []
+        fields = zip(map(msgspec.msgpack.decode, items[::2]), items[1::2], strict=True)
+        sent = {f"{path}.{name}": item for name, item in fields if name not in (layout.tag_field, UNSET_KEY)}
+    else:
+        return
+    for at, part in enumerate(layout.parts):
+        if (place := _path_of(layout, at, path)) in sent:
+            yield from _gaps_within(bytes(sent.pop(place)), part, place)
+        else:
+            yield _Gap.OPTIONAL, place
+    yield from zip(repeat(_Gap.SURPLUS), sent)
 
 
 class _Fitting:

@@ -5,8 +5,9 @@ frame. If the class that will run the call has the same signature, nothing else 
 call and sends its layout. The caller then rewrites the call with `Adaptation`, and declares the node's signature, or
 finds that the call has to wait for a deployment. So a rewritten call runs only under the layout that it was made for.
 
-A *full signature* also covers the fields of the result, so a caller that would misread the result learns that before
-the call runs. A node accepts both kinds, because the nodes and clients of the previous release know only the first.
+A *full signature* also covers the fields of the result and the errors, so a caller that would misread those learns that
+before the call runs. The nodes and clients of the previous release know only the first kind, so a node accepts both
+kinds, until a deployment rearranges the fields of the method's outputs.
 
 Between its arrival and its log entry, a command keeps a signature that is not known to be right in the upper half of
 its `machine_version`. No entry has such a *stamp*.
@@ -14,14 +15,14 @@ its `machine_version`. No entry has such a *stamp*.
 
 import copy
 from collections.abc import Collection, Iterable, Mapping
-from functools import cache, lru_cache
+from functools import lru_cache
 from typing import Final
 
 import msgspec
 
 from raftlog.core.ids import Micros
 from raftlog.machine.call_errors import NOT_IN_FORCE
-from raftlog.machine.call_layout import Layout, Part, UnknownPart, compare, compare_calls, find_ignored_field
+from raftlog.machine.call_layout import Layout, Part, UnknownPart, compare, compare_calls, ignored_fields
 from raftlog.machine.method import ADAPTED, Call, declaration_of, read_call_name, signature_in
 from raftlog.machine.result import Kind, Result, UnknownCallRefusal, refusal
 from raftlog.machine.typed_machine import Machine, machine_methods
@@ -29,6 +30,8 @@ from raftlog.machine.values.codec import array_head
 
 STAMP_SHIFT: Final = 32
 MAX_VERSION: Final = (1 << STAMP_SHIFT) - 1
+UNDECLARED: Final = 1
+"""The stamp of a command without a declaration, which may have a replaced field. No method has this signature."""
 _SEVERAL: Final = 2
 """Stands for the signatures of a frame that has calls of one method from several classes. No method has it."""
 _RETRY_AFTER: Final[Micros] = 100_000
@@ -48,14 +51,16 @@ class Accepted(msgspec.Struct, frozen=True, array_like=True):
     """The paths that an earlier code had (`raftlog.machine.call_history`)."""
     methods: tuple[str, ...] = ()
     """The names and aliases of all methods, if `layout` is None."""
-    result: Part | None = None
-    """The outline of the method's results. None if the node knows no full signatures."""
+    outputs: tuple[Part, ...] = ()
+    """The outlines of the method's result and errors. Empty if the node knows no full signatures."""
 
 
 class SignatureRefusal(UnknownCallRefusal, frozen=True, array_like=True):
     """The rejection of a call whose declared signature is not that of the class that would run the call."""
 
     accepted: Accepted | None = None
+    accepted_in_full: Accepted | None = None
+    """Stands in for `accepted` if only a full signature will do. The previous release does not read this field."""
 
 
 _decode_refusal = msgspec.msgpack.Decoder(SignatureRefusal).decode
@@ -72,7 +77,22 @@ def declare(methods: Iterable[Call | None]) -> bytes:
 
 def accepted_in(result: Result) -> Accepted | None:
     """Return what the node accepts, if `result` rejects a call for its signature."""
-    return _decode_refusal(result.body).accepted if result.kind is Kind.FAILED else None
+    if result.kind is not Kind.FAILED:
+        return None
+    rejection = _decode_refusal(result.body)
+    return rejection.accepted or rejection.accepted_in_full
+
+
+def why_outputs_differ(
+    outputs: Iterable[Part], caller: Call, name: str, removed: Collection[str] = ()
+) -> str:
+    """Return why a caller would misread the result or an error of the method `name`, or "" if it would not."""
+    own = {part.name: part for part in caller.outputs}
+    shared = (
+        part for part in outputs if part.name in own
+    )  # an unknown error is no misreading: decoding fails
+    reasons = (compare(part, own[part.name], f"{name}/{part.name}", removed).reason for part in shared)
+    return next(filter(None, reasons), "")
 
 
 class Adaptation:
@@ -88,12 +108,10 @@ class Adaptation:
         """Why no call of the method can run, or ""."""
         layout, removed = accepted.layout, frozenset(accepted.removed)
         if layout is not None:
-            name, signature = str(layout.tag), signature_in(layout, accepted.result)
+            name, signature = str(layout.tag), signature_in(layout, accepted.outputs)
             is_equal = signature_in(layout) == method.signature_hash
             self.method.declaration = declaration_of(name, signature if is_equal else signature | ADAPTED)
-            if accepted.result is not None and (
-                reason := compare(accepted.result, method.result_outline, f"{name}/result", removed).reason
-            ):
+            if reason := why_outputs_differ(accepted.outputs, method, name, removed):
                 self._problem = f"the caller would misread its result, where {reason}"
         elif alias := next((name for name in method.ids if name in accepted.methods), None):
             layout = msgspec.structs.replace(method.layout, tag=alias)
@@ -128,7 +146,9 @@ def not_in_force(problem: str) -> Result:
 class Signatures:
     """The signatures of one class, against which a node checks what callers declare."""
 
-    def __init__(self, machine: type[Machine]) -> None:
+    def __init__(self, machine: type[Machine], replaced: frozenset[str] = frozenset()) -> None:
+        """`replaced` has the paths that deployments may have renamed (`raftlog.machine.call_history`)."""
+        self._replaced = replaced
         methods = machine_methods(machine).values()
         self._calls = {name: method.call for method in methods for name in method.call.ids}
         self._cached_foreign = lru_cache(256)(self._foreign)
@@ -151,43 +171,60 @@ class Signatures:
             name: signature
             for name, signature in declared(declarations).items()
             if not name.startswith(_BUILT_IN)
-            and (name not in self._calls or not _is_signature_of(self._calls[name], signature))
+            and (name not in self._calls or not self._accepts(name, signature))
         }
 
-    def ignored_field(self, body: bytes, removed: Collection[str]) -> str:
-        """Return the path of a field in a call that this class would ignore, or "". A malformed call has none."""
+    def _accepts(self, name: str, signature: int) -> bool:
+        call = self._calls[name]
+        return signature == call.full_signature or (
+            signature == call.signature_hash and f"{name}/result" not in self._replaced
+        )
+
+    def ignored_fields(self, body: bytes) -> list[str]:
+        """Return the paths of the fields in a call that this class would ignore. A malformed call has none."""
         if (call := self._calls.get(name := name_in(body))) is None:
-            return ""
+            return []
         try:
-            path = find_ignored_field(body, call.layout, name, removed)
+            paths = [*ignored_fields(body, call.layout, name)]
         except ValueError, TypeError, RecursionError:
-            return ""
+            return []
         # A further parameter is not ignored: it fails the call.
-        return "" if path.removeprefix(f"{name}/").isdigit() else path
+        return [path for path in paths if not path.removeprefix(f"{name}/").isdigit()]
 
     def rejection(self, body: bytes, signature: int, removed: Iterable[str]) -> Result | None:
-        """Return the rejection of a call with a declared signature, or None if the signature is this class's."""
+        """Return the rejection of a call with a declared signature or `UNDECLARED`, or None if the call may run."""
+        if signature == UNDECLARED:
+            return self._rejection_of_undeclared(body)
         name = name_in(body)
+        reason = f"{NOT_IN_FORCE}it has other arguments for {name!r:.100}. Nothing was applied: call again"
         if (call := self._calls.get(name)) is None:
-            accepted = Accepted(None, methods=tuple(self._calls))
-        elif _is_signature_of(call, signature & ~ADAPTED):
+            rejection = SignatureRefusal(
+                reason, None, _RETRY_AFTER, None, Accepted(None, methods=tuple(self._calls))
+            )
+        elif self._accepts(name, signature & ~ADAPTED):
             return None
         else:
             paths = sorted(path for path in removed if path.startswith(f"{name}/"))
             accepted = Accepted(
-                msgspec.structs.replace(call.layout, tag=name), tuple(paths), (), call.result_outline
+                msgspec.structs.replace(call.layout, tag=name), tuple(paths), (), call.outputs
             )
-        reason = f"{NOT_IN_FORCE}it has other arguments for {name!r:.100}. Nothing was applied: call again"
-        return Result(
-            Kind.FAILED, msgspec.msgpack.encode(SignatureRefusal(reason, None, _RETRY_AFTER, None, accepted))
-        )
+            rejection = SignatureRefusal(reason, None, _RETRY_AFTER, None, accepted)
+            if signature & ~ADAPTED == call.signature_hash:
+                reason = (
+                    f"a deployment may have renamed a field in the result or an error of {name!r:.100}, and the caller "
+                    "does not say which fields it expects. Nothing was applied: upgrade raftlog in the caller"
+                )
+                rejection = SignatureRefusal(reason, accepted_in_full=accepted)
+        return Result(Kind.FAILED, msgspec.msgpack.encode(rejection))
+
+    def _rejection_of_undeclared(self, body: bytes) -> Result | None:
+        if (path := next(filter(self._replaced.__contains__, self.ignored_fields(body)), None)) is None:
+            return None
+        reason = f"a deployment may have renamed `{path}`, whose value would be lost. Nothing was applied"
+        return refusal(Kind.FAILED, f"{reason}: send the fields of the class in force")
 
 
-signatures_of = cache(Signatures)
-
-
-def _is_signature_of(call: Call, signature: int) -> bool:
-    return signature in (call.signature_hash, call.full_signature)
+signatures_of = lru_cache(maxsize=1024)(Signatures)
 
 
 def declared(declarations: bytes) -> dict[str, int]:

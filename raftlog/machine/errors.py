@@ -237,6 +237,16 @@ def error_decoder(errors: Sequence[type[MachineError]], where: str) -> Callable[
     return read
 
 
+def error_shapes(errors: Sequence[type[MachineError]]) -> dict[str, type[msgspec.Struct]]:
+    """Return the structs that encode these errors and their known subclasses, by name."""
+    shapes = dict[str, type[msgspec.Struct]]()
+    for error in (*errors, *subclasses_of(errors)):
+        with suppress(NameError, TypeError):  # the subclasses of a declared error are not validated
+            if (encoding := _encoding_of(error)).why_unsupported is None:
+                shapes.setdefault(error.__name__, encoding.shape)
+    return shapes
+
+
 def _encoding_of(error: type[MachineError]) -> _ErrorEncoding:
     """Return the wire format of an error class. Many methods declare the same errors, so the class keeps its format."""
     if (encoding := vars(error).get("_wire_format")) is None:
@@ -269,6 +279,14 @@ class _ErrorEncoding:
                 error.__name__, fields, array_like=True, tag=error.__name__, tag_field=TAG_FIELD, frozen=True
             )
             self._decode = lenient_decoder(shape)
+            self.shape = (
+                shape
+                if error._fields
+                else msgspec.defstruct(
+                    error.__name__, [], array_like=True, tag=error.__name__, tag_field=TAG_FIELD
+                )
+            )
+            """The error's name and fields, without the message of an error that has no fields."""
 
     def read(self, body: bytes) -> MachineError:
         """Decode an error from a result's body. Raises ValueError if the body does not match this class."""

@@ -30,7 +30,7 @@ from msgspec.inspect import DateTimeType, Metadata, StructType
 
 from raftlog.core.versions import KEEPS_VALUES, LEVEL, REQUIRES_UNITS
 from raftlog.machine.call_layout import Layout, Part, has_fields, layout_of, outline_of
-from raftlog.machine.errors import TAG_FIELD, MachineError, error_decoder, union_of
+from raftlog.machine.errors import TAG_FIELD, MachineError, error_decoder, error_shapes, union_of
 from raftlog.machine.invalid_defaults import ForbiddenDefaults, lenient_decoder
 from raftlog.machine.result import check_result_size
 from raftlog.machine.serialization import (
@@ -544,14 +544,17 @@ class Call:
         return signature_in(self.layout)
 
     @cached_property
-    def result_outline(self) -> Part:
-        """The fields within the method's results."""
-        return outline_of(type_tree(self.result_type), "result")
+    def outputs(self) -> tuple[Part, ...]:
+        """The outlines of the method's result, and of its errors by name."""
+        errors = sorted(error_shapes(self.errors).items())
+        return tuple(
+            outline_of(type_tree(kind), name) for name, kind in (("result", self.result_type), *errors)
+        )
 
     @cached_property
     def full_signature(self) -> int:
-        """A hash of the parameters and of the fields within the results."""
-        return signature_in(self.layout, self.result_outline)
+        """A hash of the parameters, and of the fields within the result and the errors."""
+        return signature_in(self.layout, self.outputs)
 
     @cached_property
     def declaration(self) -> bytes:
@@ -686,9 +689,9 @@ class Call:
         return TypeError(f"{self.where}: {self._with_names(str(error))}{hint}")
 
 
-def signature_in(layout: Layout, result: Part | None = None) -> int:
+def signature_in(layout: Layout, outputs: Iterable[Part] = ()) -> int:
     """Return the signature of a method with this layout: an even number of 31 bits, which no alias changes."""
-    parts = (*layout.parts, result) if result is not None and has_fields(result) else layout.parts
+    parts = (*layout.parts, *filter(has_fields, outputs))
     return max(zlib.crc32(msgspec.msgpack.encode(parts)) >> 1 & ~ADAPTED, 4)
 
 

@@ -14,6 +14,7 @@ State machines in Python:
 - `declared_errors`: the encodings and the name collisions of declared errors.
 - `level10`: when a long call forgets the rows of a table. `__init__` runs under these rules at every level.
 - `likely_renames`: which removed attributes fail a migration at level 11.
+- `catalog_paths`: the fields of calls under a code from before the history of calls.
 - `former_code`: the identity by which the logs of release 0.5.0 name a class.
 - `contested_names`: keeps stored classes loadable whose bases collide with a ready-made base.
 - `stored_imports`: resolves the former module paths and names that stored sources import.

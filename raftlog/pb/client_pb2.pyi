@@ -108,7 +108,8 @@ class ClientFrame(_message.Message):
     """MessagePack: [number, [group, ...]]; asks for a `report`, in a frame without calls"""
     signatures: _builtins.bytes
     """MessagePack: array of [method, signature], for the methods that this frame calls. The node rejects a call unless
-    its class has that signature. Without a signature, the node ignores unknown fields in the call's arguments.
+    its class has that signature. Without a signature, the node ignores unknown fields in the call's arguments,
+    unless a deployment may have renamed them.
     """
     @_builtins.property
     def cancelled(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
@@ -237,6 +238,7 @@ class SubscribeFrame(_message.Message):
     MACHINE_FIELD_NUMBER: _builtins.int
     EMITTER_OF_FIELD_NUMBER: _builtins.int
     SHARDS_FIELD_NUMBER: _builtins.int
+    OUTLINES_FIELD_NUMBER: _builtins.int
     protocol_version: _builtins.int
     group: _builtins.int
     cluster_id: _builtins.int
@@ -261,6 +263,10 @@ class SubscribeFrame(_message.Message):
     """MessagePack: array of [group, [index, ordinal, n]], to stream several shards. Later frames add shards, and their
     other fields are ignored.
     """
+    outlines: _builtins.bytes
+    """The fields of the subscriber's event classes, in a form that is internal to raftlog. The stream ends before an
+    event that these classes would misread. Empty: the node sends all events.
+    """
     @_builtins.property
     def emitter_of(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -278,10 +284,11 @@ class SubscribeFrame(_message.Message):
         machine: _builtins.str = ...,
         emitter_of: _abc.Iterable[_builtins.str] | None = ...,
         shards: _builtins.bytes = ...,
+        outlines: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "emitter_of", b"emitter_of", "group", b"group", "index", b"index", "kinds", b"kinds", "machine", b"machine", "n", b"n", "ordinal", b"ordinal", "prefix", b"prefix", "protocol_version", b"protocol_version", "shards", b"shards", "silence_ms", b"silence_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "emitter_of", b"emitter_of", "group", b"group", "index", b"index", "kinds", b"kinds", "machine", b"machine", "n", b"n", "ordinal", b"ordinal", "outlines", b"outlines", "prefix", b"prefix", "protocol_version", b"protocol_version", "shards", b"shards", "silence_ms", b"silence_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -308,10 +308,10 @@ class CommandRunner:
 
     def _would_misread(self, command: Command, remembered: Result) -> bool:
         return (
-            remembered.kind is Kind.OK
+            remembered.kind in (Kind.OK, Kind.ERROR)
             and command.machine == MACHINE
             and self.context.level >= COMPARES_LAYOUTS
-            and would_misread(self.machine, self.deployment, command.body, remembered.body)
+            and would_misread(self.machine, self.deployment, command.body, remembered)
         )
 
     def _run_one(self, command: Command, ordinal: int, index: Index, results: list[Result]) -> None:

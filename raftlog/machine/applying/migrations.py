@@ -43,6 +43,12 @@ class Migrations:
         """The failed migration that keeps an older class of the state machine running, if any."""
         self.is_running = False
 
+    @property
+    def awaits_timers(self) -> bool:
+        """Whether the migration has failed because of a pending timer, so that the leader will have it retried."""
+        failed = self.failed
+        return failed is not None and failed.error.startswith(f"{TimerUnconverted.__name__}:")
+
     def adopt(self, versions: Versions, index: Index) -> None:
         """Adopt the versions of a new membership, and migrate to a newer class of the state machine if one is due."""
         if (seal := self._runner.seal) is not None and not seal.is_released:

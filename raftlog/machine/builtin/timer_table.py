@@ -256,6 +256,13 @@ class Timers(Machine):
         """Iterate over all timers in order of due time."""
         return self._merge(*(timers for queue in self._queues.values() for timers in queue.lists))
 
+    def in_any_order(self) -> list[Timer]:
+        """Return a copy of all timers. Like `is_pending`, this is safe while another thread applies commands."""
+        return list(self._by_key.values())
+
+    def is_pending(self, timer: Timer) -> bool:
+        return self._by_key.get(timer.key) == timer
+
     def running_in_order(self) -> Iterator[Timer]:
         """Iterate over the timers that are neither held nor waiting for space, in order of due time."""
         return self._merge(*self._running.lists)

@@ -44,6 +44,8 @@ class CommandVersions:
         """The state machine version that the group currently uses."""
         self._has_deferred = False
         """Whether stamped commands were left to the leader, which this node may have become since."""
+        self._checked_class: type | None = None
+        """The class that was running when the queued commands were last checked."""
         self._read_membership()
 
     def _read_membership(self) -> bool:
@@ -154,9 +156,11 @@ class CommandVersions:
         ]
 
     def recheck(self, queue: CommandQueue, *, is_due: bool = False) -> None:
-        """Reject queued commands that are not admissible, if the membership has changed or the check `is_due`."""
+        """Reject inadmissible queued commands, if the membership or class has changed or the check `is_due`."""
         if self._has_deferred and self._raft.leads:
             self._has_deferred, is_due = False, True
+        if (running := type(self._applier.machine)) is not self._checked_class:
+            self._checked_class, is_due = running, is_due or self._checked_class is not None
         if (self._read_membership() or is_due) and queue:
             rejection = self._errors.upgrade_pending(self._version + 1, self._version, "the command")
             queue.reject(lambda batch: bool(self.rejections(batch.commands)), rejection)

@@ -1,5 +1,6 @@
 """`SignatureCheck`: lets a call run only under a class that keeps all that its caller has sent."""
 
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any, Final, TypeVar
@@ -13,16 +14,17 @@ from raftlog.core.ids import Micros
 from raftlog.core.raft import Raft
 from raftlog.core.versions import COMPARES_LAYOUTS
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.call_history import removed_paths
-from raftlog.machine.call_layout import compare
+from raftlog.machine.call_history import removed_paths, replaced_paths
 from raftlog.machine.call_signatures import (
     MAX_VERSION,
     STAMP_SHIFT,
+    UNDECLARED,
     Signatures,
     declared,
     name_in,
     not_in_force,
     signatures_of,
+    why_outputs_differ,
 )
 from raftlog.machine.method import ADAPTED
 from raftlog.machine.result import Refusal, Result
@@ -45,7 +47,8 @@ class SignatureCheck:
     """Compares the signatures that one group's callers declare with those of the class that will run their calls.
 
     `raftlog.machine.call_signatures` describes the protocol. A call without a declaration comes from a client in
-    another language. Its unknown fields may hold mere defaults, so they are ignored, with a notice.
+    another language. Its unknown fields may hold mere defaults, so they are ignored, with a notice. But a field
+    that a deployment may have renamed fails the call.
     """
 
     def __init__(self, raft: Raft, applier: Applier, is_in_force: Callable[[], bool]) -> None:
@@ -55,7 +58,9 @@ class SignatureCheck:
         self._is_in_force = is_in_force
         self._is_typed = issubclass(unwrapped_class(applier.class_versions.newest), Machine)
         self._deployment: Deployment | None = None
-        self._removed = frozenset[str]()
+        self._removed = self._replaced = frozenset[str]()
+        self._has_replaced_name: Callable[[bytes], object] | None = None
+        """Finds the calls that may have a replaced field. None if no deployment has replaced a field of an argument."""
         self._long_calls: dict[type, dict[bytes, int]] = {}
         self._ignored: tuple[Micros, str] | None = None
         """The log time and the path of the last field that a call without a declaration has lost."""
@@ -79,15 +84,24 @@ class SignatureCheck:
         if not declarations:
             if self._is_typed and self.own_logic:
                 self._note_ignored_fields(commands)
-            return self._shortened(commands) if self._removed else commands
+            commands = self._shortened(commands) if self._removed else commands
         if not self._is_typed:
             return commands
-        is_in_force = self._is_in_force()
-        if not (
-            foreign := signatures_of(self._class).foreign(declarations)
-            if is_in_force
-            else declared(declarations)
-        ):
+        # A migration may come between a command's arrival and its entry, so a predecessor confirms nothing.
+        is_settled = (
+            self._is_in_force() and self._applier.machine.version >= self._applier.class_versions.version
+        )
+        foreign = dict[str, int]()
+        if declarations:
+            signatures = signatures_of(self._class, self._replaced)
+            foreign |= signatures.foreign(declarations) if is_settled else declared(declarations)
+        # An earlier leader does not know this stamp. Until a switch is applied, any field may turn out to be replaced.
+        if not is_settled or self._has_replaced_name:
+            if self._raft.state.membership.versions.level >= COMPARES_LAYOUTS:
+                foreign |= self._undeclared(
+                    commands, declarations, self._has_replaced_name if is_settled else bool
+                )
+        if not foreign:
             return commands
         return [
             msgspec.structs.replace(
@@ -100,6 +114,16 @@ class SignatureCheck:
             for command in commands
         ]
 
+    @staticmethod
+    def _undeclared(
+        calls: Sequence[C], declarations: bytes, is_suspect: Callable[[bytes], object] | None
+    ) -> dict[str, int]:
+        """Return the stamps for the methods of the suspect calls that a frame does not declare."""
+        names = {name_in(call.body) for call in calls if is_suspect(call.body)} if is_suspect else set()
+        return dict.fromkeys(
+            names.difference(declared(declarations)) if names and declarations else names, UNDECLARED
+        )
+
     def _note_ignored_fields(self, commands: Sequence[Command]) -> None:
         now = self._raft.state.log_time
         second, spent = self._searched if self._searched[0] == now // 1_000_000 else (now // 1_000_000, 0)
@@ -108,8 +132,9 @@ class SignatureCheck:
                 break
             if command.machine == MACHINE and len(command.body) <= _MAX_SEARCHED_CALL:
                 spent += len(command.body)
-                if path := signatures_of(self._class).ignored_field(command.body, self._removed):
-                    self._ignored = now, path
+                for path in signatures_of(self._class).ignored_fields(command.body):
+                    if path not in self._removed and path not in self._replaced:
+                        self._ignored = now, path
         self._searched = second, spent
 
     @property
@@ -145,12 +170,17 @@ class SignatureCheck:
         """Return the queries to run, and the rejections of some by position."""
         self._read_history()
         if not declarations:
-            return self._shortened(queries) if self._removed else queries, {}
-        running = unwrapped_class(type(self._applier.machine))
-        if not issubclass(running, Machine) or not (foreign := signatures_of(running).foreign(declarations)):
+            queries = self._shortened(queries) if self._removed else queries
+        if not issubclass(running := unwrapped_class(type(self._applier.machine)), Machine):
+            return queries, {}
+        signatures = signatures_of(running, self._replaced)
+        foreign = signatures.foreign(declarations) if declarations else {}
+        if self._has_replaced_name:
+            foreign = {**foreign, **self._undeclared(queries, declarations, self._has_replaced_name)}
+        if not foreign:
             return queries, {}
         rejections = {
-            position: self._rejection(signatures_of(running), query.body, signature, is_query=True)
+            position: self._rejection(signatures, query.body, signature, is_query=True)
             for position, query in enumerate(queries)
             if query.machine == MACHINE and (signature := foreign.get(name_in(query.body)))
         }
@@ -163,7 +193,7 @@ class SignatureCheck:
         if not self._is_typed:
             return {}
         self._read_history()
-        signatures = signatures_of(self._class)
+        signatures = signatures_of(self._class, self._replaced)
         rejections = {
             position: self._rejection(signatures, command.body, command.machine_version >> STAMP_SHIFT)
             for position, command in enumerate(commands)
@@ -179,13 +209,14 @@ class SignatureCheck:
         old, new = self._class.method_in(command.body), newest.method_in(command.body)
         if old is None or new is None or command.machine_version >> STAMP_SHIFT != new.call.full_signature:
             return False
-        return bool(compare(old.call.result_outline, new.call.result_outline, "").reason)
+        return bool(why_outputs_differ(old.call.outputs, new.call, old.name))
 
     def _rejection(
         self, signatures: Signatures, body: bytes, signature: int, *, is_query: bool = False
     ) -> Result | None:
         rejection = signatures.rejection(body, signature, self._removed)
-        if rejection is not None or not signature & ADAPTED or (self._is_migrating and not is_query):
+        is_adapted = signature != UNDECLARED and signature & ADAPTED
+        if rejection is not None or not is_adapted or (self._is_migrating and not is_query):
             return rejection
         # A value that only the caller's class has, such as a new enum member, must not use up an idempotency key.
         call = Command(0, 0, 0, MACHINE, 1, body)
@@ -220,6 +251,8 @@ class SignatureCheck:
     def _read_history(self) -> None:
         if (deployment := self._applier.gate.deployment) is not self._deployment:
             self._deployment, self._removed = deployment, removed_paths(deployment)
+            self._replaced = replaced_paths(deployment)
+            self._has_replaced_name = _search_for(self._replaced)
             self._long_calls.clear()
 
     def _long_calls_of(self, machine: type[Machine]) -> Mapping[bytes, int]:
@@ -245,6 +278,17 @@ class SignatureCheck:
             else call
             for call in calls
         ]
+
+
+def _search_for(replaced: frozenset[str]) -> Callable[[bytes], object] | None:
+    """Return a quick search for the calls that may have a replaced field: by its name, or else by its method's name."""
+    names = {
+        match["field"] or match["method"]
+        for path in replaced
+        if (match := re.fullmatch(r"(?P<method>[^/]+)/\d+(.*\.(?P<field>[^./=]+)|[^=]*/\d+)", path))
+    }
+    encoded = (re.escape(msgspec.msgpack.encode(name)) for name in sorted(names))
+    return re.compile(b"|".join(encoded)).search if names else None
 
 
 def _shortened_body(body: bytes, counts: Mapping[bytes, int]) -> bytes:

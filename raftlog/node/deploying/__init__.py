@@ -10,6 +10,7 @@ begins a term with the switch. An attempt that fails leaves no switch in the log
 - `switching`: the leader decides when to switch, and conducts the crossing.
 - `candidates`: which code comes next, and in which parts the hosts may differ.
 - `evidence`: whose replay may cross when no node runs the code in force.
+- `migration_retry`: when the leader retries a migration that a pending timer has failed.
 - `takeover_check`, `restore_check`: the node's class loses nothing of a state, in a crossing or after a restore.
 
 `raftlog.node.codes` is the port through which a node identifies its classes, and reaches earlier code.

@@ -33,6 +33,7 @@ from raftlog.machine.code.release_name import release_name
 from raftlog.machine.code.stored_names import stored_names
 from raftlog.machine.pending_messages import approved_timers
 from raftlog.node.conditions import Condition, Notice, Problem
+from raftlog.node.deploying.migration_retry import MigrationRetry
 from raftlog.node.deploying.restore_check import RestoreCheck
 from raftlog.node.deploying.standby import Standby
 from raftlog.node.deploying.switching import Switching
@@ -111,6 +112,7 @@ class Deployer:
         """The occasion of the last introduction, and when that introduction ends."""
         # On the leader.
         self.switching: Switching | None = None
+        self._migration_retry = MigrationRetry(replica)
         self._reports: dict[NodeId, tuple[CodeReport, Micros]] = {}
         self._introductions: dict[NodeId, CodeReport] = {}
         self._marked_for: tuple[Term, set[NodeId]] = 0, set()
@@ -151,7 +153,10 @@ class Deployer:
         names: StoredNames = ()
         if code.id:
             timers = approved_timers(newest, self._approved)
-            history = call_history(newest, code, before, catalog, approved_timers=timers)
+            running = min(self._state.membership.versions.command_version, self._applier.machine.version)
+            history = call_history(
+                newest, code, before, catalog, running_version=running, approved_timers=timers
+            )
             names = (*stored_names(newest), *history)
         return encode_record(Switch(marked, self.marks.surroundings, code, names, replayed))
 
@@ -347,7 +352,11 @@ class Deployer:
 
         An entry that the leader has yet to apply may be a switch, after which its class no longer fits the commands.
         """
-        return self._state.constraints.holds_log or not self._replica.may.lead or self._is_settling
+        if self._state.constraints.holds_log or not self._replica.may.lead or self._is_settling:
+            return True
+        # Any switch retries a failed migration.
+        is_switching = self.switching is not None and self._replica.applied < self.switching.switch_index
+        return is_switching and self._applier.machine.version < self._applier.class_versions.version
 
     @property
     def _is_settling(self) -> bool:
@@ -719,6 +728,8 @@ class Deployer:
                 standby.drop_helper()
             if switching.crossing is None and standby is None and applied >= switching.switch_index:
                 self._log_acceptance(switching, now)
+                if (deployment := self.deployment) is not None and self._migration_retry.is_due(now):
+                    switching.append_switch(deployment.code, now)
                 if not state.is_behind_gate:
                     self.marks.lead(reports, now)
                     self.table_space.lead(reports, now)

@@ -349,6 +349,8 @@ class ApplyQueue:
             remedy = f"correct it, and start all nodes with version {failed.version + 1}"
             if self.applier.gate.deployment is not None and self.applier.gate.deployment.code.id:
                 remedy = "correct it, and deploy again"
+            if self.applier.migrations.awaits_timers:
+                remedy = "the migration runs by itself once no such timer is pending"
             yield Condition(Problem.MIGRATION_FAILED, f"{failed}; {serves}: {remedy} ({MIGRATION_MANUAL})")
         if warning := self.reports.session_cleanup_warning:
             yield Condition(Problem.SESSIONS_UNRELEASED, warning)

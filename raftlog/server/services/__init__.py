@@ -5,6 +5,7 @@
 - `client_stream`: serves a stream of batched calls; `responses` packs its results into frames.
 - `unary`: serves single calls with JSON arguments; `json_arguments` reads those during deployments.
 - `subscriptions`: serves event streams; `withheld_events` hides erased values in them.
+- `event_check`: finds the events of other releases that a subscriber would misread.
 - `routing`: finds the state machine that a request is for.
 - `gateway`: forwards requests for placed groups to the nodes that have them.
 - `limits`: bounds the memory that one client can use.

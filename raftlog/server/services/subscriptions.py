@@ -28,6 +28,7 @@ from raftlog.node.conditions import Condition, Notice
 from raftlog.node.watch_memory import Outbox, Share
 from raftlog.server.access import Permit
 from raftlog.server.services.dispatcher import Forwarder
+from raftlog.server.services.event_check import EventCheck
 from raftlog.server.services.routing import end_of_parent, is_placed, name_of
 from raftlog.server.services.withheld_events import visible_events
 from raftlog.storage import DiskError
@@ -39,6 +40,7 @@ from raftlog.transport.client.frames import (
     ShardEvents,
     SubscribeFrame,
     decode_kinds,
+    decode_outlines,
     decode_shard_starts,
     decode_subscribe_frame,
     encode_events_frame,
@@ -352,6 +354,7 @@ class _Stream:
         """The room for which the stream must wait before it reads again, or 0."""
         self.permit = permit
         self.kinds = tuple(decode_kinds(request.kinds))
+        self.outlines = decode_outlines(request.outlines)
         self.time = asyncio.get_running_loop().time
         self._keepalive_seconds = (
             KEEPALIVE_SECONDS if request.silence_ms >= 2_000 * KEEPALIVE_SECONDS else POSITION_SECONDS
@@ -462,6 +465,7 @@ class _EventSource:
         emits = self._applier.class_versions.emits
         prefix_kinds = tuple(kind.__name__ for kind in emits if getattr(kind, "key_is_prefix", None) is True)
         self.filter = EventFilter(stream.request.prefix, stream.kinds, prefix_kinds)
+        self._check = EventCheck(stream.outlines)
         self.machine_name = "" if stream.permit is None else machine_name_in(name_of(node, group))
         self.last_serving_at = stream.time()
 
@@ -496,8 +500,22 @@ class _EventSource:
                 return self._refuse(f"a new shard cannot be asked for erased values: {error}", elsewhere=True)
         if not self._stream.admit(_size_of(rows)):
             return ShardEvents(self.group, self.position)
+        if misread := self._check.first_misread(self._applier.gate.deployment, rows):
+            return self._stop_before(*misread, rows)
         self.position = batch.end
         return ShardEvents(self.group, batch.end, rows)
+
+    def _stop_before(self, event: Emitted, reason: str, rows: Sequence[Emitted]) -> ShardEvents:
+        """Return the events of the commands before a misread event's command, or the refusal if there are none."""
+        command = Position(event.index, event.ordinal)
+        if earlier := [row for row in rows if row.position < command]:
+            self.position = command
+            return ShardEvents(self.group, command, earlier)
+        return self._refuse(
+            f"the subscriber would misread the event {event.kind} at {event.position}, where {reason}: subscribe "
+            "from there with the class of the release that has emitted the event",
+            elsewhere=False,
+        )
 
     def ending(self) -> ShardEvents | None:
         """Return the last refusal if children have replaced the group and all its events were read, or None."""

@@ -14,6 +14,7 @@ import msgspec
 from raftlog.core.entry import AuthenticatedCommand, Command
 from raftlog.core.ids import ClusterId, GroupId, Index, Term
 from raftlog.core.witnesses import Confirmation, Witnesses
+from raftlog.machine.call_layout import Part
 from raftlog.machine.event import BEGINNING, Emitted, Position
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.pb import client_pb2 as pb
@@ -279,6 +280,8 @@ class SubscribeFrame(msgspec.Struct, frozen=True, kw_only=True):
     """Event classes that select the state machine which emits them. Used if `machine` is empty; overrides `group`."""
     shards: bytes = b""
     """A MessagePack array of groups, each with its start position. Overrides `group` and `start`."""
+    outlines: bytes = b""
+    """A MessagePack array of the outlines of the subscriber's event classes (`raftlog.machine.call_layout`)."""
 
 
 class ShardEvents(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -324,6 +327,7 @@ _events_frames = StructCodec(EventsFrame, pb.EventsFrame)
 encode_events_frame, decode_events_frame = _events_frames.encode, _events_frames.decode
 
 decode_kinds = partial(decode_rows, msgspec.msgpack.Decoder(list[str]))
+decode_outlines = partial(decode_rows, msgspec.msgpack.Decoder(list[Part]))
 decode_events = partial(decode_rows, msgspec.msgpack.Decoder(list[Emitted]))
 decode_shard_starts = partial(decode_rows, msgspec.msgpack.Decoder(list[tuple[GroupId, Position]]))
 decode_shard_events = partial(decode_rows, msgspec.msgpack.Decoder(list[ShardEvents]))

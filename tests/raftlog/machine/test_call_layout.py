@@ -16,7 +16,7 @@ from raftlog.machine.call_layout import (
     UnknownPart,
     compare,
     compare_calls,
-    find_ignored_field,
+    ignored_fields,
     outline_of,
     paths_in,
 )
@@ -96,10 +96,9 @@ def test_only_a_field_that_the_receiver_lacks_is_found_as_ignored(kind: str, pla
     short, long, (typed, placed) = KINDS[kind]([AMOUNT]), KINDS[kind]([AMOUNT, CURRENCY]), PLACES[place]
     sender, receiver = call_of(typed(long)), call_of(typed(short))
     body = sender.encode(placed(long(amount=5, currency="JPY")))
-    assert not find_ignored_field(body, sender.layout, "pay", ())
-    path = find_ignored_field(body, receiver.layout, "pay", ())
+    assert not [*ignored_fields(body, sender.layout, "pay")]
+    [path] = ignored_fields(body, receiver.layout, "pay")
     assert path in {*paths_in(sender.layout, "pay")} - {*paths_in(receiver.layout, "pay")}
-    assert not find_ignored_field(body, receiver.layout, "pay", [path])
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -208,7 +207,7 @@ def test_the_bytes_of_layouts_and_signatures_stay() -> None:
         msgspec.msgpack.encode(call.layout).hex()
         == "9703a3706179c29193a563656e7473919700a3696e74c290c0a0a091c40101a3706179a474797065a0"
     )
-    assert msgspec.msgpack.encode(call.result_outline).hex() == (
+    assert msgspec.msgpack.encode(call.outputs[0]).hex() == (
         "93a6726573756c74919701a75061796d656e74c29293a6616d6f756e74919700a3696e74c290c0a0"
         "a09093a863757272656e6379919700a3737472c290c0a0a091c400c0a0a090"
     )

@@ -283,7 +283,7 @@ def test_a_caller_without_signatures_may_send_unknown_fields_and_removed_paramet
         await deploy(world, New)
         for host in world.hosts:
             async with client_of(world, "caller", [host], follow=False) as client:
-                traced = msgspec.msgpack.encode(["pay", [{"id": 1, "memo": "x", "trace": 5}]])
+                traced = msgspec.msgpack.encode(["pay", [{"id": 1, "trace": 5}]])
                 assert (await client.execute(traced)).kind is Kind.OK
                 assert (await client.execute(close)).body == b"\x07"
                 assert await client.call(Old.close, 7, "late") == 7
@@ -399,7 +399,7 @@ def test_a_field_that_a_caller_without_signatures_loses_is_reported_unless_it_wa
         async with client_of(world, "caller") as client:
             assert (await client.execute(encode_call(Old.void, OldPayment(3, memo="thanks")))).kind is Kind.OK
         assert not notices(world)
-        await pay(world, {"id": 4, "memo": "thanks"})
-        assert ["'pay/1.memo'" in each for each in notices(world)] == [True]
+        await pay(world, {"id": 4, "trace": 5})
+        assert ["'pay/1.trace'" in each for each in notices(world)] == [True]
 
     run(scenario)

@@ -56,7 +56,10 @@ def deployer_with(code=OTHER, *, last=9, voters=3, number=2, leads=False, standi
         deployment=deployment,
         checks_digests_after=0,
     )
-    applier = Fake(gate=gate, class_versions=Fake(newest=Till), group_list=Fake(changes=0), applied=log.last)
+    applier = Fake(
+        gate=gate, class_versions=Fake(newest=Till, version=1), group_list=Fake(changes=0), applied=log.last
+    )
+    applier.machine, applier.migrations = Till(), Fake(awaits_timers=False)
     context = Mock(clock=Fake(monotonic=int), started_at=200, codes=Mock(hosts_differ=False))
     context.codes.is_accepted.return_value = True
     context.codes.approved_losses.return_value = frozenset()

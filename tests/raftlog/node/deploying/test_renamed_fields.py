@@ -7,13 +7,29 @@ from datetime import timedelta
 import msgspec
 import pytest
 
-from raftlog import AnswerGone, BadCommand, Context, Event, Machine, command, handler, query
+from raftlog import (
+    AnswerGone,
+    BadCommand,
+    CallFailed,
+    Context,
+    Event,
+    Machine,
+    MachineError,
+    SubscriptionRefused,
+    command,
+    encode_call,
+    handler,
+    query,
+)
+from raftlog.client.engine import engine
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.approvals import approval_id
 from raftlog.machine.builtin.outbox import Declaration
+from raftlog.machine.call_signatures import Accepted, Adaptation
 from raftlog.machine.code.sources import code_of
-from raftlog.machine.event import Emitted
+from raftlog.machine.event import BEGINNING, Emitted
+from raftlog.machine.method import declaration_of
 from raftlog.machine.stored_values.changes import Change, Kind
 from raftlog.machine.taking_over.takeover import StateLost
 from tests.raftlog.machine.taking_over.support import deployed, take_over
@@ -45,10 +61,17 @@ class EmptyBill:
 
 
 def shop(bill: type, predecessor: type[Machine] | None = None) -> type[Machine]:
-    class Shop(Machine, predecessor=predecessor):
+    class Charged(Event):
+        charged: bill
+
+    class Unpaid(MachineError):
+        due: bill
+
+    class Shop(Machine, emits=[Charged], predecessor=predecessor):
         name = "Shop"
         version = 1 if predecessor is None else 2
         calls: int = 0
+        emptied: int = 0
 
         if predecessor is not None:
 
@@ -57,10 +80,27 @@ def shop(bill: type, predecessor: type[Machine] | None = None) -> type[Machine]:
         @command
         def pay(self, paid: bill) -> None:
             self.calls += 1
+            self.emptied += paid == bill()
 
         @command
         def pay_later(self, context: Context) -> None:
-            context.call_after(timedelta(days=1), self.pay, bill(25))
+            context.call_after(timedelta(days=1), self.pay, bill(25), name="later")
+
+        @command
+        def cancel(self, context: Context) -> None:
+            context.cancel_timer("later")
+
+        @command
+        def announce(self, context: Context) -> None:
+            context.emit(Charged(bill(25) if bill is not EmptyBill else bill()))
+
+        @command(errors=[Unpaid])
+        def leave(self) -> None:
+            raise Unpaid(bill(25))
+
+        @query
+        def quote(self, paid: bill) -> int:
+            return 0
 
         @command
         def charge(self) -> bill:
@@ -191,6 +231,180 @@ def test_a_timer_from_after_the_takeover_fails_the_migration_unless_approved(app
         for host in world.hosts:
             assert type(machine_of(host)) is (Migrated if is_approved else Old)
             assert is_approved or "a pending timer of pay" in str(applier_of(host).migrations.failed)
+
+    run(scenario)
+
+
+def test_a_migration_that_a_timer_has_failed_runs_once_the_timer_is_gone() -> None:
+    async def pay_until_rejected(world, host) -> int:
+        async with client_of(world, f"payer-{host.name}", [host], follow=False, deadline=60) as payer:
+            for count in range(10_000):
+                try:
+                    await payer.call(Old.pay, Bill(25))
+                except BadCommand:
+                    return count
+        raise AssertionError("the migration has not run")
+
+    async def scenario(world, client) -> None:
+        first, second, last = *followers_of(world), leader_of(world)
+        await restart(world, Migrated, first, second)
+        await wait_until_in_force(first, second)
+        await client.call(Old.pay_later)
+        await restart(world, Migrated, last)
+        await until(lambda: all(applier_of(host).migrations.failed for host in world.hosts), 30)
+        await client.call(Old.cancel)
+        await asyncio.gather(*(pay_until_rejected(world, host) for host in world.hosts))
+        await until(lambda: all(type(machine_of(host)) is Migrated for host in world.hosts), 30)
+        for host in world.hosts:
+            assert (machine_of(host).emptied, applier_of(host).migrations.failed) == (0, None)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("new", [Renamed, Migrated, Emptied], ids=["plain", "migrated", "removed"])
+def test_a_call_whose_error_would_be_misread_is_rejected(new) -> None:
+    async def scenario(world, client) -> None:
+        await deploy(world, new)
+        with pytest.raises(BadCommand, match=r"`Unpaid\.due\.amount` would get no value"):
+            await client.call(Old.leave)
+
+    run(scenario)
+
+
+def test_an_error_that_has_lost_a_field_is_not_read_by_position() -> None:
+    def teller(**fields: type) -> type[Machine]:
+        error = type("Short", (MachineError,), {"__annotations__": fields})
+        subclass = type("VeryShort", (error,), {"__annotations__": {"days": int}, "days": 0})
+
+        class Teller(Machine):
+            errors = subclass
+
+            @command(errors=[error])
+            def withdraw(self) -> None: ...
+
+        return Teller
+
+    old, new = teller(fee=int, missing=int).withdraw.call, teller(missing=int).withdraw.call
+    assert [part.name for part in new.outputs] == ["result", "Short", "VeryShort"]
+    rejection = Adaptation(old, Accepted(new.layout, outputs=new.outputs)).rewrite(old.encode())
+    assert b"`Short.fee` would get no value" in rejection.body
+
+
+def test_a_repeated_key_returns_no_error_with_a_default() -> None:
+    async def scenario(world, client) -> None:
+        keyed = client.options(idempotency_key="first")
+        with pytest.raises(MachineError, match="amount=25"):
+            await keyed.call(Old.leave)
+        await deploy(world, Renamed)
+        with pytest.raises(AnswerGone):
+            await keyed.call(Renamed.leave)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("new", [Renamed, Migrated], ids=["plain", "migrated"])
+def test_a_subscriber_gets_the_events_of_its_release_and_is_refused_at_the_others(new) -> None:
+    async def scenario(world, client) -> None:
+        await client.call(Old.announce)
+        async with client.subscribe(*Old.emits, start=BEGINNING) as live:
+            assert (await anext(live)).charged == Bill(25)
+            await deploy(world, new)
+            await client.call(new.announce)
+            with pytest.raises(SubscriptionRefused, match=r"`Charged\.charged\.amount` would get no value"):
+                await anext(live)
+        async with client.subscribe(*new.emits, start=live.position) as resumed:
+            assert (await anext(resumed)).charged == RenamedBill(25)
+        async with client.subscribe(*new.emits, start=BEGINNING) as replay:
+            with pytest.raises(SubscriptionRefused, match=r"`Charged\.charged\.cents` would get no value"):
+                await anext(replay)
+        async with client.subscribe(*Old.emits, start=BEGINNING) as replay:
+            assert (await anext(replay)).charged == Bill(25)
+            with pytest.raises(SubscriptionRefused):
+                await anext(replay)
+
+    run(scenario)
+
+
+def test_subscribers_read_past_an_added_field_but_get_no_default_for_a_dropped_field() -> None:
+    async def scenario(world, client) -> None:
+        await client.call(Old.announce)
+        await deploy(world, Wider)
+        await client.call(Old.announce)
+        for reader, bill in ((Old, Bill(25)), (Wider, WiderBill(25))):
+            async with client.subscribe(*reader.emits, start=BEGINNING) as events:
+                assert [(await anext(events)).charged for _ in range(2)] == [bill] * 2
+        await deploy(world, Emptied)
+        await client.call(Emptied.announce)
+        async with client.subscribe(*Old.emits, start=events.position) as events:
+            with pytest.raises(SubscriptionRefused, match=r"amount` would get no value"):
+                await anext(events)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("new", [Renamed, Migrated], ids=["plain", "migrated"])
+def test_a_watch_that_lives_through_a_rename_yields_no_default(new) -> None:
+    async def scenario(world, client) -> None:
+        async with client.watch(Old.bills) as bills:
+            assert await anext(bills) == [Bill(25)]
+            waiting = asyncio.create_task(bills.get(300))
+            await deploy(world, new)
+            with pytest.raises(BadCommand, match=r"`result\.amount` would get no value"):
+                await waiting
+
+    run(scenario)
+
+
+def as_in_previous_release(monkeypatch, *methods) -> None:
+    """Make the client declare only the arguments of these methods."""
+    for call in (method.call for method in methods):
+        monkeypatch.setattr(call, "declaration", declaration_of(call.ids[0], call.signature_hash))
+
+
+@pytest.mark.parametrize("new", [Renamed, Migrated], ids=["plain", "migrated"])
+def test_a_caller_that_declares_only_arguments_is_rejected_while_a_rename_is_in_force(
+    new, monkeypatch
+) -> None:
+    async def scenario(world, client) -> None:
+        as_in_previous_release(monkeypatch, Old.charge, Old.bills, Old.leave, new.bills)
+        assert await client.call(Old.bills) == [Bill(25)]
+        await deploy(world, new)
+        # A client of this release goes on with a full signature.
+        assert await client.call(new.bills) == [RenamedBill(25)]
+        monkeypatch.setattr(engine, "accepted_in", lambda result: None)
+        for method in (Old.charge, Old.leave):
+            with pytest.raises(CallFailed, match="upgrade raftlog in the caller"):
+                await client.call(method)
+        assert machine_of(leader_of(world)).calls == 0
+        if new is Renamed:
+            await deploy(world, Old)
+            assert await client.call(Old.charge) == Bill(25)
+
+    run(scenario)
+
+
+def test_a_caller_that_declares_only_arguments_may_go_on_after_an_addition(monkeypatch) -> None:
+    async def scenario(world, client) -> None:
+        as_in_previous_release(monkeypatch, Old.bills)
+        monkeypatch.setattr(engine, "accepted_in", lambda result: None)
+        await deploy(world, MigratedWider)
+        assert await client.call(Old.bills) == [Bill(25)]
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("new", [Renamed, Migrated], ids=["plain", "migrated"])
+def test_a_caller_without_signatures_loses_no_renamed_field(new) -> None:
+    async def scenario(world, client) -> None:
+        await deploy(world, new)
+        for host in world.hosts:
+            async with client_of(world, "raw", [host], follow=False, deadline=60) as raw:
+                with pytest.raises(CallFailed, match=r"renamed `pay/1\.amount`"):
+                    await asyncio.gather(raw.call(new.announce), raw.execute(encode_call(Old.pay, Bill(25))))
+                with pytest.raises(CallFailed, match=r"renamed `quote/1\.amount`"):
+                    await raw.read(encode_call(Old.quote, Bill(25)))
+                await raw.execute(encode_call(new.pay, RenamedBill(25)))
+        assert (machine_of(leader_of(world)).calls, machine_of(leader_of(world)).emptied) == (3, 0)
 
     run(scenario)
 

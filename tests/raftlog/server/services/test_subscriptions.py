@@ -68,7 +68,12 @@ class EmittingNode:
 
     def replica(self, group: GroupId) -> SimpleNamespace:
         return SimpleNamespace(
-            applier=SimpleNamespace(machine=None, seal=None, class_versions=SimpleNamespace(emits=())),
+            applier=SimpleNamespace(
+                machine=None,
+                seal=None,
+                gate=SimpleNamespace(deployment=None),
+                class_versions=SimpleNamespace(emits=()),
+            ),
             call_samples=Mock(),
         )
 
