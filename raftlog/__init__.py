@@ -10,6 +10,7 @@ The public API, by task:
 - Give a state machine its own files: `KeepsFiles`, `SharesFiles`. Keep ids when a command is undone: `KeepsIds`,
   `Undo`.
 - Say how a split divides the state: `ByKey`, `Copied`, `Owns`, `NotDivisible` (`raftlog docs splitting`).
+- Rename a field, a parameter or an attribute: `RenamedFrom` (`raftlog docs class-upgrades`).
 - Test a state machine: `check_machine`, and after a change `check_upgrade`.
 - Start a cluster on this host: `LocalCluster`.
 - Read a cluster's history: `Archive` (`raftlog docs archive`).
@@ -77,7 +78,6 @@ lazy from raftlog.machine.division import NotDivisible as NotDivisible
 lazy from raftlog.machine.division import Owns as Owns
 lazy from raftlog.machine.errors import MachineError as MachineError
 lazy from raftlog.machine.event import NOW as NOW
-lazy from raftlog.machine.event import EmittedTooMuch as EmittedTooMuch
 lazy from raftlog.machine.event import Event as Event
 lazy from raftlog.machine.event import Now as Now
 lazy from raftlog.machine.event import Position as Position
@@ -101,6 +101,7 @@ lazy from raftlog.machine.state_machine import Context as Context
 lazy from raftlog.machine.state_machine import StateMachine as StateMachine
 lazy from raftlog.machine.typed_machine import Machine as Machine
 lazy from raftlog.machine.undo import Undo as Undo
+lazy from raftlog.machine.values.renames import RenamedFrom as RenamedFrom
 lazy from raftlog.server.console.page import ConsolePage as ConsolePage
 lazy from raftlog.server.front_end import OwnNode as OwnNode
 lazy from raftlog.server.http.front_end import FrontEndNode as FrontEndNode

@@ -4,7 +4,7 @@
   `LogClock`, `BindsToSessions`, `ComparedInParts`.
 - Use the leader's memory, and answer queries later: `LeaderView`, `QueuedCommands`, `QueryCaller`, `AnswerLater`,
   `AnswerBeside`.
-- Limit the state's size: `HasQuota`, `QuotaUsage`. Hide erased data: `WithholdsEvents`.
+- Limit the state's size: `HasQuota`, `QuotaUsage`, and that of events: `EmittedTooMuch`. Hide erased data: `WithholdsEvents`.
 - Back up attached groups: `HasCheckpoints`, `CheckpointAt`, `HasAttachedGroups`, `AttachedMatch`.
 - Print untrusted text: `printable`. Read users' text files: `decode_text`, `read_lines`, `SqlScript`.
 - Classify SQL: `SqlStatement`.
@@ -21,6 +21,7 @@ lazy from raftlog.cli.parameters import RetentionLimit as RetentionLimit
 lazy from raftlog.cli.parameters import Seconds as Seconds
 lazy from raftlog.client import BlockingCalls as BlockingCalls
 lazy from raftlog.machine.calls import decode_result as decode_result
+lazy from raftlog.machine.event import EmittedTooMuch as EmittedTooMuch
 lazy from raftlog.machine.event import parse_start as parse_start
 lazy from raftlog.machine.leader_view import LeaderView as LeaderView
 lazy from raftlog.machine.leader_view import QueryCaller as QueryCaller

@@ -17,7 +17,8 @@ from typing import Annotated
 
 import msgspec
 
-from raftlog import Context, EmittedTooMuch, Event, Machine, MachineError, Undo, command, query
+from raftlog import Context, Event, Machine, MachineError, Undo, command, query
+from raftlog.extend import EmittedTooMuch
 from raftlog.past.levels import RELEASE_0_2
 from statemachines.conversions import IN_MILLISECONDS, LogTime, Milliseconds, converting
 

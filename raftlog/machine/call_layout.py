@@ -46,6 +46,7 @@ from raftlog.machine.values.nodes import (
     children,
     unwrapped,
 )
+from raftlog.machine.values.type_tree import has_renamed_keys
 
 _split_array = msgspec.msgpack.Decoder(list[Raw]).decode
 _decode_names = msgspec.msgpack.Decoder(list[str]).decode
@@ -217,7 +218,9 @@ def _part_of(field: shapes.Field) -> Part:
     encodings = dict[bytes, None]()
     if (default := _constant_default(field)) is not NODEFAULT and default is not UNSET:
         uses = ARGUMENTS_IN_UTC, ARGUMENTS._replace(is_in_model=True)
-        encoders: list[Callable[[Any], bytes]] = [*(codec_of(field.type, use).encode for use in uses), encode]
+        encoders: list[Callable[[Any], bytes]] = [*(codec_of(field.type, use).encode for use in uses)]
+        like_msgspec = ARGUMENTS_IN_UTC._replace(is_like_msgspec=True)
+        encoders.append(codec_of(field.type, like_msgspec).encode if has_renamed_keys(field.type) else encode)
         for encoder in encoders:
             with suppress(*USER_ERRORS):  # a sentinel object has no encoding, and msgspec knows no models
                 encodings[encoder(default)] = None

@@ -74,7 +74,7 @@ def _shape(node: types.Type) -> Shape:
         case ModelType():
             own_keys = (UNSET_KEY, EXTRA_KEY) if node.extra else (UNSET_KEY,)
             return {
-                field.name: _shape(field.type) for field in (*node.fields, *node.private)
+                field.encode_name: _shape(field.type) for field in (*node.fields, *node.private)
             } | dict.fromkeys(own_keys)
         case MixedUnion() if wrapped := (union := UnionCodec(node, ARGUMENTS)).wrapped:
             pairs = zip(union.alternatives, node.types, strict=True)

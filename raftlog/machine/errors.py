@@ -22,6 +22,7 @@ from raftlog.machine.serialization import (
 )
 from raftlog.machine.value_encoders import ResultEncoder
 from raftlog.machine.values.object_fields import SCALAR_TYPES
+from raftlog.machine.values.renames import InvalidRename, RenamedFrom, renames_in, split_rename, with_rename
 from raftlog.past.levels import RELEASE_0_2
 from raftlog.util.annotations import annotations_of, hints_of, signature_of
 from raftlog.util.picklable_error import Portable
@@ -324,12 +325,26 @@ def sent_fields(error: type[MachineError]) -> list[tuple[str, Any, Any]]:
         fields = [(field.name, hints[field.name], _default(field)) for field in _dataclass_fields(error)]
     else:
         fields = [("sentence", str, msgspec.field(default=""))]
+    renames = _renames_of(error, [name for name, _, _ in fields]) if RenamedFrom.is_used else {}
     # The values form an array, so every value before the last required one is required too.
     last_required = max((at for at, field in enumerate(fields) if field[2] is None), default=-1)
     return [
-        (name, kind, msgspec.field() if at <= last_required else default)
+        (name, with_rename(kind, renames.get(name)), msgspec.field() if at <= last_required else default)
         for at, (name, kind, default) in enumerate(fields)
     ]
+
+
+def _renames_of(error: type[MachineError], names: Sequence[str]) -> dict[str, RenamedFrom]:
+    """Return the renames among the values that are sent for an error class. Raises MachineRefused."""
+    hints = hints_of(error, include_extras=True)
+    if error._parameters is not None:
+        with suppress(NameError):
+            own = hints_of(error.__init__, include_extras=True, may_import=False)
+            hints |= {name: hint for name, hint in own.items() if name not in hints or split_rename(hint)[1]}
+    try:
+        return renames_in({name: hints.get(name) for name in names})
+    except InvalidRename as mistake:
+        raise MachineRefused(f"the error {error.__name__} has a wrong rename: {mistake}") from None
 
 
 def _type_of(parameter: Parameter, hints: Mapping[str, Any]) -> Any:

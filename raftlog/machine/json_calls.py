@@ -75,6 +75,7 @@ def read_words(method: Method[..., ..., Any], words: Sequence[bytes]) -> tuple[A
         name = (
             name if name.isidentifier() else ""
         )  # unlike `\w`, this accepts the vowel signs of many scripts
+        name = form.present_keys.get(name, name)
         if match and name in form.members:
             if name in named:
                 raise BadJson("given twice", name)

@@ -9,6 +9,7 @@
 - A dict is an object if its keys are written as strings or integers, and else an array of `{"key", "value"}`.
 - A value that would be read as another member of its union, such as NaN in `float | str`, is wrapped:
   `{"$type": "float", "value": "NaN"}`.
+- A renamed field also has its former names. Input may use any of them.
 - A set is a sorted array. A pydantic model has the JSON that pydantic gives it.
 
 Annotations cannot be recursive, so the depth of this module's recursion does not depend on the input.
@@ -39,6 +40,12 @@ from raftlog.machine.serialization import map_deep
 from raftlog.machine.values import models
 from raftlog.machine.values.codec import ARGUMENTS, RESULTS, TYPE_KEY, UnionCodec, build_dataclass, codec_of
 from raftlog.machine.values.durations import read_milliseconds, write_milliseconds
+from raftlog.machine.values.json_renames import (
+    extend_output,
+    has_former_names,
+    translate_input,
+    without_former_keys,
+)
 from raftlog.machine.values.nodes import (
     OBJECT_TYPES,
     JsonType,
@@ -51,6 +58,7 @@ from raftlog.machine.values.nodes import (
     unwrapped,
 )
 from raftlog.machine.values.ordered_sets import in_order
+from raftlog.machine.values.renames import json_names, split_rename
 from raftlog.machine.values.type_tree import type_tree
 from raftlog.machine.values.validation import (
     InvalidValue,
@@ -181,9 +189,10 @@ class_form: Callable[[type], Form] = cache(form_of)
 @cache
 def error_form(error: type[MachineError]) -> RecordForm:
     """Return the JSON form of a declared error's fields, which `write` takes as a dict."""
-    fields = (
-        [Member(name, name, form_of(kind)) for name, kind, _ in sent_fields(error)] if error._fields else []
-    )
+    fields = []
+    for name, kind, _ in sent_fields(error) if error._fields else ():
+        rename = split_rename(kind)[1]
+        fields.append(Member(name, name, form_of(kind), former_keys=rename.json_names if rename else ()))
     return RecordForm(f"{error.__name__}Fields", error, fields, dict, is_mapping=True)
 
 
@@ -200,6 +209,7 @@ class Member(NamedTuple):
     """Whether a value can lack the field, as a `TypedDict` with `total=False` can."""
     takes_raw_input: bool = False
     """Whether pydantic converts the field afterwards, so that a validator may accept JSON of another type."""
+    former_keys: tuple[str, ...] = ()
 
     def read(self, data: Any) -> Any:
         try:
@@ -230,6 +240,9 @@ class RecordForm(Form):
         self.name = name
         self.classes = (dict,) if is_mapping else (get_origin(cls) or cls,)
         self.members = {member.key: member for member in members}
+        self.present_keys = {former: member.key for member in members for former in member.former_keys}
+        """The key of each renamed member, by its former keys."""
+        self._known = {*self.members, *self.present_keys}
         self._cls = cls
         self._build = build
         self._is_mapping = is_mapping
@@ -241,9 +254,11 @@ class RecordForm(Form):
         )
 
     def _knows(self, data: Mapping[str, Any]) -> bool:
-        return data.keys() <= self.members.keys()
+        return data.keys() <= self._known
 
     def _read(self, data: dict[str, Any]) -> Any:
+        if self.present_keys:
+            data = without_former_keys(data, self.present_keys)
         for key in () if self._knows(data) else data:
             if key in self.tag and data[key] != self.tag[key]:
                 raise BadJson(f"expected {_describe(self.tag[key])}, got {_describe(data[key])}").within(key)
@@ -271,7 +286,11 @@ class RecordForm(Form):
             field = value.get(member.name, msgspec.UNSET) if self._is_mapping else getattr(value, member.name)
             if field is not msgspec.UNSET:
                 data[key] = None if field is None else member.form.write(field)
-        return {key: data[key] for key in value if key in data} if self._is_mapping else data
+        if self._is_mapping:
+            data = {key: data[key] for key in value if key in data}
+        if self.present_keys:
+            data |= {former: data[key] for former, key in self.present_keys.items() if key in data}
+        return data
 
     def schema(self, components: Components, *, is_input: bool) -> Schema:
         def build() -> Schema:
@@ -312,12 +331,13 @@ def members_of(fields: Iterable[shapes.Field], *, is_pydantic: bool = False) -> 
     return [
         Member(
             field.name,
-            field.encode_name,
+            json_names(field)[0],
             _form(field.type),
             field.required,
             field.default,
             not field.required and field.default is field.default_factory is msgspec.NODEFAULT,
             (is_pydantic or isinstance(field.type, Validated)) and not has_node(field.type, OBJECT_TYPES),
+            json_names(field)[1:],
         )
         for field in fields
     ]
@@ -814,6 +834,7 @@ class _Models(Form):
         self.kinds = _JsonValue.kinds  # a root model or a validator may take anything
         self._has_root = any(map(models.is_root_model, self.classes))
         self._annotation = union_of(self.classes)
+        self._node, self._has_former_names = node, has_former_names(node)
         for rule in models.rules_of(node.annotation) if isinstance(node, Validated) else ():
             if getattr(rule, "discriminator", None):
                 self._annotation = Annotated[self._annotation, rule]
@@ -826,9 +847,17 @@ class _Models(Form):
         return type(None) in self.classes if data is None else type(data) is dict or self._has_root
 
     def _read(self, data: Any) -> Any:
+        if self._has_former_names:
+            data = translate_input(self._node, data, {})
         return run_validator(self._adapter.validate_json, _as_json(data))
 
     def write(self, value: Any) -> Any:
+        data = self._dump(value)
+        if self._has_former_names:
+            extend_output(self._node, value, data, {})
+        return data
+
+    def _dump(self, value: Any) -> Any:
         dump = partial(self._adapter.dump_python, value, by_alias=True, warnings=False)
         try:
             return _JsonValue().write(dump(mode="json"))
@@ -888,7 +917,7 @@ class _PydanticDataclass(RecordForm):
         super().__init__(cls.__name__, node.cls, members, partial(build_from_input, node))
 
     def _knows(self, data: Mapping[str, Any]) -> bool:
-        return data.keys() - self._names.keys() <= self.members.keys()
+        return data.keys() - self._names.keys() <= self._known
 
     def _read(self, data: dict[str, Any]) -> Any:
         return super()._read(_unique_keys([(self._names.get(key, key), item) for key, item in data.items()]))

@@ -19,6 +19,7 @@ from raftlog.machine.shard_key import NotShardable, shard_of_key
 from raftlog.machine.sharding import MalformedCall, call_in
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.type_tree import has_renamed_keys
 
 ANY_SHARDS = 1 << 64
 """A number of shards at which the shard of a key is its whole hash, so that no two keys share a shard by luck."""
@@ -100,7 +101,8 @@ def _decode(value: Any, kind: types.Type) -> Any:
             raise ValueError(f"{value!r} fits no type of the union")
         case types.StructType() | types.DataclassType() | types.NamedTupleType():
             with suppress(*USER_ERRORS):
-                return msgspec.convert(value, kind.cls)
+                if not has_renamed_keys(kind):
+                    return msgspec.convert(value, kind.cls)
             return _valid_fields(value, kind.fields)
         case types.CollectionType():
             return [_decode(item, kind.item_type) for item in value]

@@ -63,6 +63,7 @@ from raftlog.machine.values.durations import (
 from raftlog.machine.values.models import default_of, is_field_info
 from raftlog.machine.values.nodes import OBJECT_TYPES, CallerDefault, children, has_node
 from raftlog.machine.values.object_fields import ObjectChecker
+from raftlog.machine.values.renames import InvalidRename, RenamedFrom, renames_in, split_rename, with_rename
 from raftlog.machine.values.type_tree import is_native, type_tree
 from raftlog.machine.values.validation import ArgumentRules, has_rules
 from raftlog.util.annotations import hints_of, signature_of
@@ -457,8 +458,10 @@ class Call:
             parameters = parameters[1:]
         for parameter in parameters:
             _check_parameter(self.where, parameter, hints)
+        renames = _take_renames(self.where, parameters, hints)
         parameters = _without_field_infos(parameters, hints)
         _inherit_units(owner, method.name, hints)
+        hints |= {name: with_rename(hints[name], rename) for name, rename in renames.items()}
         self.result_type = _result_type(self.where, function, hints)
         self.signature = method.__signature__.replace(parameters=parameters)
         """The signature that clients see, without `self` and the context."""
@@ -721,6 +724,18 @@ def calls_decoder(calls: Sequence[Call]) -> Callable[[bytes], Any]:
     if not own:
         return native
     return lambda body: own.get(read_call_name(body).wire_id, native)(body)
+
+
+def _take_renames(
+    where: str, parameters: Sequence[inspect.Parameter], hints: dict[str, Any]
+) -> dict[str, RenamedFrom]:
+    """Return the renames of a method's parameters, and remove them from `hints`."""
+    try:
+        renames = renames_in({parameter.name: hints[parameter.name] for parameter in parameters})
+    except InvalidRename as error:
+        raise MachineRefused(f"{where} has a wrong rename: the parameter {error}") from None
+    hints.update({name: split_rename(hints[name])[0] for name in renames})
+    return renames
 
 
 def _without_field_infos(

@@ -18,6 +18,7 @@ from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import USER_ERRORS, MachineRefused
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.tracking.state import idle_state, tracked_state
+from raftlog.machine.values.renames import StoredKeys
 
 T = TypeVar("T")
 
@@ -49,12 +50,12 @@ class StateTraits:
         """Whether each call decodes and encodes what it uses, which makes tracing slow."""
         self.implicit_errors = {"TableLimitExceeded"} if is_atomic(machine) else set[str]()
         """The names of the errors that raftlog may declare for the commands."""
-        self.attribute_types: dict[str, Any] = getattr(
-            getattr(machine, "_attributes", None), "saved_types", {}
-        )
-        """What a snapshot holds for each attribute that is saved by name."""
-        self.sorted_attributes = tables
-        """The mappings that iterate in the order of their keys."""
+        attributes = getattr(machine, "_attributes", None)
+        self.stored_keys: StoredKeys = getattr(attributes, "keys", StoredKeys())
+        self.attribute_types: dict[str, Any] = self.stored_keys.by_key(getattr(attributes, "saved_types", {}))
+        """What a snapshot holds for each attribute that is saved by name, by its key."""
+        self.sorted_attributes = tuple(map(self.stored_keys.key_of, tables))
+        """The keys of the mappings that iterate in the order of their keys."""
         self.answers_page_queries = bool(tables)
 
 

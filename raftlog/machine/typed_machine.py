@@ -32,7 +32,8 @@ from raftlog.machine.tracking.plan import Plan, plan_for
 from raftlog.machine.tracking.state import SLOT, idle_state, tracked_state
 from raftlog.machine.value_encoders import max_result_level
 from raftlog.machine.values.ordered_sets import order_attributes
-from raftlog.machine.values.type_tree import UnknownZone, is_table, without_table_alias
+from raftlog.machine.values.renames import InvalidRename, RenamedFrom, StoredKeys, renames_in
+from raftlog.machine.values.type_tree import UnknownZone, fits_msgspec, is_table, without_table_alias
 from raftlog.machine.values.validation import InvalidValue
 from raftlog.past.contested_names import resolve_contested_names
 from raftlog.past.declared_errors import collide_as_at_level_11, encode_early_error
@@ -251,7 +252,8 @@ class Machine(StateMachine):
         inheritance.join_bases(cls, Machine)
 
         def has_native_calls() -> bool:
-            return all(each.call.is_native and each.call.has_native_result for each in methods.values())
+            calls = (method.call for method in methods.values())
+            return all(fits_msgspec(call.shapes[0]) and fits_msgspec(call.result_type) for call in calls)
 
         cls._wants_partial_changes = atomic is False
         ignored: tuple[str, ...] = ()
@@ -262,11 +264,11 @@ class Machine(StateMachine):
 
             cls._raftlog_atomic = True
             cls._state = cls._attributes = make_atomic(
-                cls, Machine, _state_hints(cls), methods.values(), _by_key(cls)
+                cls, Machine, _state_hints(cls), _stored_keys(cls), methods.values(), _by_key(cls)
             )
             ignored = (STORE, *cls._attributes.table_names)
         else:
-            cls._state = choose_state(cls, Machine, _state_hints, has_native_calls)
+            cls._state = choose_state(cls, Machine, _state_hints, _stored_keys, has_native_calls)
         cls._raftlog_plan = plan_for(cls, Machine, SNAPSHOT_METHODS, ignored)
         if (plan := cls._raftlog_plan) is not None:
             plan.keyed = [*plan.keyed, *filter(plan.hints.__contains__, _by_key(cls) if plan.hints else ())]
@@ -465,7 +467,7 @@ class Machine(StateMachine):
         if has_tables and not self._raftlog_atomic:
             from raftlog.machine.atomic.table_stream import with_tables_as_dicts
 
-            chunks = with_tables_as_dicts(chunks, self._attributes.saved_types)
+            chunks = with_tables_as_dicts(chunks, self._attributes.keys.by_key(self._attributes.saved_types))
         self._attributes.restore(self, chunks)
 
 
@@ -693,6 +695,13 @@ def _state_hints(cls: type[Machine]) -> dict[str, Any]:
                 "set it in __init__"
             )
     return state
+
+
+def _stored_keys(cls: type[Machine]) -> StoredKeys:
+    try:
+        return StoredKeys(renames_in(state_annotations(cls)) if RenamedFrom.is_used else None)
+    except InvalidRename as error:
+        raise MachineRefused(f"{cls.__name__} has a wrong rename: the attribute {error}") from None
 
 
 def _is_constant(cls: type[Machine], name: str, hint: Any) -> bool:

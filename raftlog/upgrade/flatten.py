@@ -1,7 +1,7 @@
 """Flattens values, states and timers into leaves: pairs of a path and a text.
 
 Leaves name each field and enum member, which the encoding does not. So a comparison notices when the same bytes
-have changed their meaning, as after an enum was reordered.
+have changed their meaning, as after an enum was reordered. A field with `RenamedFrom` has its first name.
 """
 
 import dataclasses
@@ -14,19 +14,25 @@ from itertools import islice
 from typing import Any, Final, TypeAlias
 
 import msgspec
+from msgspec.inspect import TypedDictType
 
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.errors import sent_fields
 from raftlog.machine.key_routes import last_of
 from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.typed_machine import INVALID_ARGUMENT, Machine, method_name_in
+from raftlog.machine.typed_machine import INVALID_ARGUMENT, Machine, machine_methods, method_name_in
+from raftlog.machine.values.nodes import walk_type
 from raftlog.machine.values.object_fields import field_names
 from raftlog.machine.values.ordered_sets import in_order
+from raftlog.machine.values.type_tree import first_names, type_tree
 from raftlog.sqlite.machine import SqlMachine
 from raftlog.sqlite.sql_text import quoted
 
 Leaves: TypeAlias = dict[str, str]
 """Maps paths such as `bills[1].state` to the text of the value there. A container's length is a leaf of its own."""
+TypedDicts: TypeAlias = Sequence[Mapping[str, str]]
+"""For each `TypedDict`, the encoded names of its fields."""
 
 
 LENGTH = "#"
@@ -43,9 +49,20 @@ _EXACT = 1 << 53
 _PLAIN = (int, str, bytes, bool, type(None))
 
 
-def leaves(
-    value: object, place: str = "", typed_dicts: Collection[frozenset[str]] = ()
-) -> Iterator[tuple[str, str]]:
+def typed_dicts_of(machine: type[StateMachine]) -> TypedDicts:
+    """Return the `TypedDict` classes in a class's attributes, events and methods."""
+    if not issubclass(machine, Machine):
+        return ()
+    hints = [*traits_of(machine).attribute_types.values(), *machine.emits]
+    for method in machine_methods(machine).values():
+        hints += method.call.shapes[0], method.call.result_type
+        hints += (kind for error in method.errors for _, kind, _ in sent_fields(error))
+    nodes = (node for hint in hints for node in walk_type(type_tree(hint)))
+    found = {node.cls: node for node in nodes if isinstance(node, TypedDictType)}
+    return [{field.name: field.encode_name for field in node.fields} for node in found.values()]
+
+
+def leaves(value: object, place: str = "", typed_dicts: TypedDicts = ()) -> Iterator[tuple[str, str]]:
     """Yield the path and text of each scalar in a value. A dict that fits one of `typed_dicts` counts as an object."""
     if type(value) in _PLAIN:
         yield place, repr(value)
@@ -60,8 +77,9 @@ def leaves(
         case set() | frozenset():
             yield from leaves(in_order(value), place, typed_dicts)
         case tuple() if hasattr(value, "_fields"):
+            renamed = first_names(type(value))
             for name in value._fields:
-                yield from leaves(getattr(value, name), f"{place}.{name}", typed_dicts)
+                yield from leaves(getattr(value, name), f"{place}.{renamed.get(name, name)}", typed_dicts)
         case Sequence() if not isinstance(value, str | bytes | bytearray):
             yield f"{place}{LENGTH}", str(len(value))
             for at, item in _sample(value):
@@ -81,11 +99,11 @@ def _sample[T](items: Collection[T]) -> Iterator[tuple[int, T]]:
 
 
 def _leaves_of_dict(
-    value: Mapping[Any, Any], place: str, typed_dicts: Collection[frozenset[str]]
+    value: Mapping[Any, Any], place: str, typed_dicts: TypedDicts
 ) -> Iterator[tuple[str, str]]:
-    if value and any(fields.issuperset(value) for fields in typed_dicts):
+    if value and (keys := next((each for each in typed_dicts if each.keys() >= value.keys()), None)):
         for name, item in value.items():
-            yield from leaves(item, f"{place}.{name}", typed_dicts)
+            yield from leaves(item, f"{place}.{keys[name]}", typed_dicts)
         return
     yield f"{place}{LENGTH}", str(len(value))
     for at, (key, item) in _sample(value.items()):
@@ -97,9 +115,7 @@ def _leaves_of_dict(
             yield from leaves(item, f"{place}[{at}]", typed_dicts)
 
 
-def _leaves_of_object(
-    value: object, place: str, typed_dicts: Collection[frozenset[str]]
-) -> Iterator[tuple[str, str]]:
+def _leaves_of_object(value: object, place: str, typed_dicts: TypedDicts) -> Iterator[tuple[str, str]]:
     kind = type(value)
     if isinstance(value, msgspec.Struct):
         if (tag := value.__struct_config__.tag) is not None:
@@ -116,8 +132,9 @@ def _leaves_of_object(
         return
     if not names:
         yield place, "an object without fields"
+    renamed = first_names(kind)
     for name, written in names:
-        yield from leaves(getattr(value, name, None), f"{place}.{written}", typed_dicts)
+        yield from leaves(getattr(value, name, None), f"{place}.{renamed.get(name, written)}", typed_dicts)
 
 
 PENDING: Final = "pending timers of "
@@ -155,7 +172,7 @@ COLUMN = " (column)"
 
 
 def state_leaves(
-    machine: StateMachine, typed_dicts: Collection[frozenset[str]] = (), tables: Collection[str] = ()
+    machine: StateMachine, typed_dicts: TypedDicts = (), tables: Collection[str] = ()
 ) -> Iterator[tuple[str, str]]:
     """Yield the leaves of a state: its attributes, or its SQL tables.
 
@@ -165,8 +182,8 @@ def state_leaves(
     if isinstance(machine, SqlMachine):
         yield from _tables(machine)
     elif isinstance(machine, Machine):
-        for name in traits_of(type(machine)).attribute_types:
-            value = getattr(machine, name, None)
+        for name in (traits := traits_of(type(machine))).attribute_types:
+            value = getattr(machine, traits.stored_keys.name_of(name), None)
             if name in tables and isinstance(value, dict):
                 with suppress(TypeError):  # no table can hold these keys
                     value = {key: value[key] for key in sorted(value, key=_table_order)}

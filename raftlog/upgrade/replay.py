@@ -21,7 +21,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.builtin.timer_table import command_to_fire
 from raftlog.machine.calls import decode_result
 from raftlog.machine.code.stored_names import stored_names
-from raftlog.machine.errors import MachineError, sent_values
+from raftlog.machine.errors import MachineError, sent_fields, sent_values
 from raftlog.machine.event import Emitted, Event
 from raftlog.machine.invalid_defaults import lenient_decoder
 from raftlog.machine.key_routes import Route, keys_in_state, route_of
@@ -32,15 +32,18 @@ from raftlog.machine.state_kinds import discard_machine
 from raftlog.machine.state_machine import MACHINE, AnswerBeside, ApplyStopped, StateMachine
 from raftlog.machine.taking_over.takeover import Takeover
 from raftlog.machine.typed_machine import Machine
-from raftlog.machine.values.type_tree import is_native
+from raftlog.machine.values.renames import split_rename
+from raftlog.machine.values.type_tree import fits_msgspec
 from raftlog.upgrade.flatten import (
     LENGTH,
     QUERY,
     Leaves,
+    TypedDicts,
     changed_timers,
     leaves,
     pending_timers,
     state_leaves,
+    typed_dicts_of,
 )
 from raftlog.upgrade.schema import Schema, schema_of
 from raftlog.util.text import describe_error
@@ -137,14 +140,14 @@ class Replayer:
         self._versions = versions
         self._snapshot = snapshot
         self.folder = folder
-        self._typed_dicts: frozenset[frozenset[str]] = frozenset()
+        self._typed_dicts: TypedDicts = ()
         self._faults: list[str] = []
 
     def schema(self) -> Schema:
         """Return the schema of the class. Call this before `replay`, which needs to know the class's typed dicts."""
-        class_schema = schema_of(type(self.make()))
-        self._typed_dicts = class_schema.typed_dicts
-        return class_schema
+        machine = type(self.make())
+        self._typed_dicts = typed_dicts_of(machine)
+        return schema_of(machine)
 
     def replay(self, request: ReplayRequest) -> Recording:
         """Run the requested commands, and record all results and the state at each checkpoint.
@@ -269,7 +272,7 @@ def answer_of(
     body: bytes,
     result: Result,
     events: Iterable[Emitted],
-    typed_dicts: frozenset[frozenset[str]],
+    typed_dicts: TypedDicts,
 ) -> Answer:
     """Flatten a command's result and events. Event fields are identified by position, as subscribers decode them."""
     answer_leaves = dict(_result_leaves(machine, body, result, typed_dicts))
@@ -292,7 +295,7 @@ def _event_value(machine: StateMachine, event: Emitted) -> object:
 
 @cache
 def _event_decoder(kind: Any) -> Callable[[bytes], object]:
-    return _untyped if issubclass(kind, Event) and is_native(kind) else lenient_decoder(kind)
+    return _untyped if issubclass(kind, Event) and fits_msgspec(kind) else lenient_decoder(kind)
 
 
 def _untyped(body: bytes) -> object:
@@ -304,7 +307,7 @@ def _untyped(body: bytes) -> object:
 
 
 def _result_leaves(
-    machine: StateMachine, body: bytes, result: Result, typed_dicts: frozenset[frozenset[str]]
+    machine: StateMachine, body: bytes, result: Result, typed_dicts: TypedDicts
 ) -> Iterator[tuple[str, str]]:
     if result.kind not in (Kind.OK, Kind.ERROR):
         return
@@ -316,8 +319,10 @@ def _result_leaves(
         yield from leaves(decode_result(method, result), "", typed_dicts)
     except MachineError as error:
         yield "", type(error).__name__
+        renames = {name: split_rename(kind)[1] for name, kind, _ in sent_fields(type(error))}
         for name, value in zip(error._fields, sent_values(error), strict=True):
-            yield from leaves(value, f".{name}", typed_dicts)
+            first = rename.names[0] if (rename := renames.get(name)) else name
+            yield from leaves(value, f".{first}", typed_dicts)
     except ValueError as error:
         yield "", f"what its annotation does not allow: {error}"
 

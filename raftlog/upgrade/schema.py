@@ -59,8 +59,6 @@ class TypeSchema(msgspec.Struct, frozen=True, omit_defaults=True):
     """The names of an enum's members, by value."""
     by_position: bool = False
     """Whether the object is encoded as an array, without field names."""
-    is_dict: bool = False
-    """Whether the object is a `TypedDict`."""
 
 
 class MethodSchema(msgspec.Struct, frozen=True):
@@ -107,11 +105,6 @@ class Schema(msgspec.Struct, frozen=True):
     tables: tuple[str, ...] = ()
     """The attributes that are a `Table`. `attributes` describes them as dicts."""
 
-    @property
-    def typed_dicts(self) -> frozenset[frozenset[str]]:
-        """The field names of each `TypedDict` in the schema."""
-        return frozenset(frozenset(kind.parts) for kind in self.types() if kind.is_dict)
-
     def types(self) -> Iterator[TypeSchema]:
         """Yield all types in the schema, nested ones included."""
         yield from _with_parts((*self.attributes.values(), *self.events.values()))
@@ -140,12 +133,14 @@ def _call(machine: type[Machine], method: Method[..., ..., Any]) -> MethodSchema
         name=method.name,
         is_query=call.is_query,
         revision=method.revision,
-        parameters=[(field.name, _type_schema(field.type)) for field in call.parameters],
+        parameters=[(field.encode_name, _type_schema(field.type)) for field in call.parameters],
         required=call.required,
         result=_type_of(call.result_type),
         code=code_fingerprint(function.__code__),
         place=location_of(function.__code__),
-        defaults={field.name: _default_text(field) for field in call.parameters if _has_default(field)},
+        defaults={
+            field.encode_name: _default_text(field) for field in call.parameters if _has_default(field)
+        },
         uses=dependencies_of(machine, function),
         lines=line_hashes(function.__code__),
         key_paths=None if call.shard_rule is None else call.shard_rule.paths,
@@ -184,7 +179,6 @@ def _type_schema(node: types.Type) -> TypeSchema:
                 {field.encode_name: _type_schema(field.type) for field in fields},
                 {field.encode_name: _default_text(field) for field in fields if _has_default(field)},
                 by_position=isinstance(node, types.NamedTupleType) or getattr(node, "array_like", False),
-                is_dict=isinstance(node, types.TypedDictType),
             )
         case TextType(cls=cls):
             return TypeSchema(cls.__name__)

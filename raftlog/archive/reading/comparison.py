@@ -32,6 +32,7 @@ from raftlog.machine.result import Kind, Result
 from raftlog.machine.typed_machine import method_name_in
 from raftlog.machine.undo import CommandIds, OriginalRun, UndoneRun
 from raftlog.upgrade.diff import Differ, Difference
+from raftlog.upgrade.flatten import typed_dicts_of
 from raftlog.upgrade.replay import Answer, answer_of
 from raftlog.upgrade.schema import Schema, schema_of
 from raftlog.util import hash_seed
@@ -193,7 +194,7 @@ class LocalRun:
         self._past = past
         self._steps = past.steps(end)
         self._declared = schema_of(past.newest_class)
-        self._typed_dicts = self._declared.typed_dicts
+        self._typed_dicts = typed_dicts_of(past.newest_class)
         self._original = OriginalRun()
 
     def record_ids(self) -> None:

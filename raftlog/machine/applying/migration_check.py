@@ -59,20 +59,21 @@ def migrate_checked(
             f"{cls.name}.{found[0]} would get another value on each node, because {found[1]}: give it a constant "
             "default in the class body, or assign it in `migrate`"
         )
-    added = [name for name in untouched if name not in before.names and initial[name]]
+    sources = {state.source_of(name, before): name for name in untouched}
+    added = [name for source, name in sources.items() if source not in before.names and initial[name]]
     mentioned = names.mentioned if hasattr(cls, "migrate") else None
     dropped = likely_renames(state, before, added, mentioned) if level < NAMES_DROPS else []
-    for name in _filled(source, [*(name for name in untouched if name in before.names), *dropped]):
+    for name in _filled(source, [*(name for name in sources if name in before.names), *dropped]):
         if name in dropped:
             raise MachineRefused(
                 f"{cls.name}.{name} would be lost, and the class has {', '.join(added)} instead: in "
                 f"`def migrate(self, old)`, copy `old.{name}`, or assign the new attributes to drop it"
             )
-        if before.encode_attribute(source, name) != initial[name]:
+        if before.encode_attribute(source, name) != initial[sources[name]]:
             raise MachineRefused(
                 f"{cls.name}.{name} would lose its content: it is not copied, because its annotation differs or "
                 f"names another class object, and no `migrate` has assigned it. Fill it from `old.{name}` in "
-                f"`migrate`, or assign `self.{name}` there to start afresh"
+                f"`migrate`, or assign `self.{sources[name]}` there to start afresh"
             )
 
 
@@ -86,7 +87,8 @@ def _forgotten(cls: type[StateMachine], old: type[StateMachine]) -> list[str]:
     """Return the attributes of a predecessor that a class neither has, nor reads in `migrate`, nor `drops`."""
     if cls._state is None or old._state is None:
         return []
-    covered = {*cls._state.names, *cls._raftlog_drops, *_names_in_migrate(cls).read}
+    sources = [cls._state.source_of(name, old._state) for name in cls._state.names]
+    covered = {*sources, *cls._raftlog_drops, *_names_in_migrate(cls).read}
     return [name for name in old._state.names if name not in covered]
 
 

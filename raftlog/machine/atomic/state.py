@@ -29,6 +29,7 @@ from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.tracking.state import untracked
 from raftlog.machine.values.codec import Mismatch
+from raftlog.machine.values.renames import StoredKeys
 from raftlog.machine.values.type_tree import UnsupportedType, is_table
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -39,7 +40,7 @@ class AtomicState(ClassState):
 
     access = AtomicAccess
 
-    def __init__(self, owner: str, hints: Mapping[str, Any]) -> None:
+    def __init__(self, owner: str, hints: Mapping[str, Any], keys: StoredKeys) -> None:
         types = {name: get_args(hint) for name, hint in hints.items() if is_table(hint)}
         self.tables: dict[str, TableType] = {}
         for name, arguments in types.items():
@@ -49,7 +50,9 @@ class AtomicState(ClassState):
                 self.tables[name] = TableType(f"{owner}.{name}", *arguments)
             except UnsupportedType as error:
                 raise MachineRefused(f"the table '{name}' of {owner} {error}") from None
-        super().__init__(owner, {**hints, **{name: GenericAlias(dict, each) for name, each in types.items()}})
+        super().__init__(
+            owner, {**hints, **{name: GenericAlias(dict, each) for name, each in types.items()}}, keys
+        )
         self.table_names = tuple(self.tables)
         self.live_names = self.with_sets = ()
         self.codecs = {name: self._codec_of(name) for name in self.names if name not in self.tables}
@@ -87,7 +90,10 @@ class AtomicState(ClassState):
 
     def _divided(self, view: Mapping[str, Any]) -> tuple[list[TableHead], Iterator[bytes], list[RowsView]]:
         tables = {name: value for name, value in view.items() if isinstance(value, RowsView)}
-        heads = [TableHead(name, self.tables[name].signature, rows.totals) for name, rows in tables.items()]
+        heads = [
+            TableHead(self.keys.key_of(name), self.tables[name].signature, rows.totals)
+            for name, rows in tables.items()
+        ]
         attributes = super().pieces({name: value for name, value in view.items() if name not in tables})
         return heads, attributes, list(tables.values())
 
@@ -107,26 +113,26 @@ class AtomicState(ClassState):
             if store.has_attributes:
                 store.attributes[name] = store.encode_attribute(name, store.decode_attribute(name, data))
             else:
-                values[name] = msgspec.Raw(data)
+                values[name] = data
 
         try:
-            for name, data in saved.attributes.items():
+            for name, data in self.keys.by_name(saved.attributes).items():
                 if name in self.tables:
                     rows = batches_of_dict(self.tables[name], self.saved_types[name], data)
                     store.tables[name].rows.load(self._converted(name, None, rows))
                 elif name in self.codecs:
                     restore_attribute(bytes(data))
             for head, batches in saved.tables:
-                if (name := head.name) in self.codecs:
+                if (name := self.keys.name_of(head.name)) in self.codecs:
                     restore_attribute(
                         b"".join(encode_as_dict(head.totals.rows, batches, self.saved_types[name]))
                     )
                 elif name in self.tables:
-                    self._restore_table(store, head, batches)
+                    self._restore_table(store, head._replace(name=name), batches)
         except (msgspec.ValidationError, TypeError) as error:
             raise msgspec.ValidationError(f"{Mismatch.at(name, error)}{MIGRATION_ADVICE}") from None
         if values:
-            self.assign_restored(machine, self.decode(_encode(values)))
+            self.assign_restored(machine, self.decode(self.join_attributes(values)))
 
     def _restore_table(self, store: Store, head: TableHead, saved: SavedRows) -> None:
         table = store.tables[head.name]
@@ -163,10 +169,11 @@ class AtomicState(ClassState):
     def copy_from(self, machine: object, before: ClassState, old: object) -> None:
         store: Store = getattr(machine, STORE)
         names = self.same_typed(before)
-        tables = [name for name in names if name in self.tables and name in before.table_names]
-        self.restore(machine, before.encode_attributes(old, [name for name in names if name not in tables]))
+        sources = {name: self.source_of(name, before) for name in names}
+        tables = [name for name in names if name in self.tables and sources[name] in before.table_names]
+        self.restore(machine, self._copied(before, old, [name for name in names if name not in tables]))
         for name in tables:
-            store.tables[name].rows.adopt(before.view(old)[name])
+            store.tables[name].rows.adopt(before.view(old)[sources[name]])
 
     def encode_attributes(self, machine: object, names: Sequence[str]) -> Iterator[bytes]:
         view = self.view(machine)
@@ -201,7 +208,7 @@ class AtomicState(ClassState):
         if found := super().first_difference([_encode(left.attributes)], [_encode(right.attributes)]):
             return found
         for (head, batches), (_, others) in zip(left.tables, right.tables, strict=True):
-            table = self.tables[head.name]
+            table = self.tables[name := self.keys.name_of(head.name)]
             first, second = (
                 dict(row for batch in side for row in zip(*batch, strict=True)) for side in (batches, others)
             )
@@ -210,7 +217,7 @@ class AtomicState(ClassState):
                 here, there = (
                     table.values.decode(rows[key]) if key in rows else _Missing() for rows in (first, second)
                 )
-                return f"{head.name}[{table.keys.unpack(key)!r}]", here, there
+                return f"{name}[{table.keys.unpack(key)!r}]", here, there
         return None
 
 

@@ -12,7 +12,7 @@ from raftlog.machine.saving.attributes import stored_type
 from raftlog.machine.saving.plain_data import is_immutable
 from raftlog.machine.serialization import has_post_init, has_private_fields
 from raftlog.machine.tracking.trackers import check_zone
-from raftlog.machine.values.codec import STATE, codec_of, own_decoder
+from raftlog.machine.values.codec import STATE, codec_of, own_decoder, own_encoder
 from raftlog.machine.values.nodes import (
     ModelType,
     children,
@@ -21,7 +21,8 @@ from raftlog.machine.values.nodes import (
     unwrapped,
     walk_type,
 )
-from raftlog.machine.values.type_tree import is_native, type_tree
+from raftlog.machine.values.renames import first_name
+from raftlog.machine.values.type_tree import fits_msgspec, type_tree
 from raftlog.machine.values.unstored import Finder, check_derived, check_unstored, unstored_finder
 
 NO_ENCODING: Final = (TypeError, ValueError, OverflowError)
@@ -51,10 +52,14 @@ class ValueCodec:
         self.runs_user_code = runs_user_code(hint)
         # msgspec alone would drop time zones and private fields.
         has_times = has_node(tree, (shapes.DateTimeType, shapes.TimeType))
-        is_plain = is_native(hint) and not has_times and not has_private_fields(hint)
+        is_plain = fits_msgspec(hint) and not has_times and not has_private_fields(hint)
         self._check_loss = _loss_check(tree, is_plain, tree)
         self._encode_fields = codec_of(tree, STATE).encode
-        self.encode = msgspec.msgpack.Encoder().encode if is_plain else self._encode_fields
+        self.encode = (
+            (own_encoder(hint, STATE) or msgspec.msgpack.Encoder().encode)
+            if is_plain
+            else self._encode_fields
+        )
         self._encode_with_zones = (
             self.encode if is_plain else codec_of(tree, STATE._replace(check_zone=check_zone)).encode
         )
@@ -140,8 +145,10 @@ def describe_type(node: shapes.Type) -> str:
     node = unwrapped(node)
     settings = [getattr(node, name) for name in node.__struct_fields__]
     details: list[object] = [each if isinstance(each, str | int | float) else None for each in settings]
-    details += [(field.name, field.encode_name, field.required) for field in getattr(node, "fields", ())]
-    details += [(field.name, describe_type(field.type)) for field in getattr(node, "private", ())]
+    details += [
+        (first_name(field), field.encode_name, field.required) for field in getattr(node, "fields", ())
+    ]
+    details += [(first_name(field), describe_type(field.type)) for field in getattr(node, "private", ())]
     details += getattr(node, "values", ())
     if (extra := getattr(node, "extra", None)) is not None:
         details.append(describe_type(extra))

@@ -31,6 +31,7 @@ from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import Context
 from raftlog.machine.tracking.state import idle_state, tracked_state
 from raftlog.machine.tracking.value_tree import copy_tree
+from raftlog.machine.values.renames import StoredKeys
 
 _HOOKS: Final = (*inheritance.HOOKS, "release_session_bindings", "adopt_shard_numbers")
 _REBUILD_RETRY: Final = 200_000
@@ -44,6 +45,7 @@ def make_atomic(
     cls: Any,
     root: type,
     hints: Mapping[str, Any],
+    keys: StoredKeys,
     methods: Iterable[Method[..., ..., Any]],
     by_key: Collection[str],
 ) -> AtomicState:
@@ -53,7 +55,7 @@ def make_atomic(
             f"{cls.__name__} cannot have a Table, because {saving[0].__name__} saves its own state: keep all state in "
             "annotated attributes of a plain Machine"
         )
-    state = AtomicState(cls.__name__, hints)
+    state = AtomicState(cls.__name__, hints, keys)
     for name, table in state.tables.items():
         table.is_by_key = name in by_key
     if any(isinstance(vars(cls).get(name), dataclasses.Field) for name in state.names):

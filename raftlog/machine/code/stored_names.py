@@ -36,6 +36,7 @@ from raftlog.machine.typed_machine import Machine, machine_methods, method_name_
 from raftlog.machine.values.codec import EXTRA_KEY, STATE, TYPE_KEY, UnionCodec, codec_of, map_head
 from raftlog.machine.values.models import is_constant_factory
 from raftlog.machine.values.nodes import OBJECT_TYPES, ModelType, classes_of, unwrapped
+from raftlog.machine.values.renames import StoredKeys, first_name
 from raftlog.machine.values.type_tree import type_tree
 
 _LABEL = "places"
@@ -157,13 +158,16 @@ def stored_names(machine: type[StateMachine]) -> StoredNames:
         }
         return {place: layout for place, layout in found.items() if layout}
 
-    record.attributes = {version: layouts(types) for version, types in _attribute_types(machine).items()}
+    keys = _stored_keys(machine)
+    record.attributes = {
+        version: layouts(keys[version].by_key(types)) for version, types in _attribute_types(machine).items()
+    }
     # An attribute stores a factory's result as soon as it is restored. Timers and events keep their first bytes.
     record.messages = layouts(messages := _message_types(machine), all_defaults=True)
     record.signatures = {place: _signature(messages[place]) for place in sorted(messages)}
     for cls in _with_predecessors(machine):
-        record.initial[cls.version] = _initial_hashes(cls)
-        types = {} if cls._state is None else cls._state.saved_types
+        record.initial[cls.version] = keys[cls.version].by_key(_initial_hashes(cls))
+        types = {} if cls._state is None else keys[cls.version].by_key(cls._state.saved_types)
         record.declared[cls.version] = {
             name: sorted(set(_declared("", type_tree(types[name])))) for name in types
         }
@@ -204,12 +208,13 @@ class ChangedMeanings:
         self._renames: dict[str, str] = {}
         self.had_secrets = record.has_secrets
         self._shapes = record.shapes
-        self._layouts = {**_at_version(record.attributes, version), **record.messages}
-        self._initial = _at_version(record.initial, version)
-        self._declared = _at_version(record.declared, version)
-        self._attributes = self._searches(
-            _at_version(record.attributes, version), _at_version(_attribute_types(machine), version)
-        )
+        keys = _stored_keys(machine)
+        by_name = keys[max((each for each in keys if each <= version), default=min(keys))].by_name
+        attributes = by_name(_at_version(record.attributes, version))
+        self._layouts = {**attributes, **record.messages}
+        self._initial = by_name(_at_version(record.initial, version))
+        self._declared = by_name(_at_version(record.declared, version))
+        self._attributes = self._searches(attributes, _at_version(_attribute_types(machine), version))
         self.renames = dict(self._renames)
         """The new name of each enum member or positional field in the attributes that counts as renamed."""
         self._messages = self._searches(record.messages, messages := _message_types(machine))
@@ -392,6 +397,11 @@ def _attribute_types(machine: type[StateMachine]) -> dict[int, Mapping[str, Any]
     }
 
 
+def _stored_keys(machine: type[StateMachine]) -> dict[int, StoredKeys]:
+    classes = _with_predecessors(machine)
+    return {cls.version: StoredKeys() if cls._state is None else cls._state.keys for cls in classes}
+
+
 def _with_predecessors(machine: type[StateMachine]) -> list[type[StateMachine]]:
     machine = unwrapped_class(machine)
     return [*(() if machine._predecessor is None else _with_predecessors(machine._predecessor)), machine]
@@ -473,7 +483,7 @@ def _shape_of(node: shapes.Type, known: dict[str, _Shape], *, all_defaults: bool
         for step, part in part_types(node).items()
         if (layout := _layout_of(part, known, all_defaults=all_defaults))
     }
-    positions = {step: field.name for step, field in fields_of(node).items() if is_array(node)}
+    positions = {step: first_name(field) for step, field in fields_of(node).items() if is_array(node)}
     return _Shape(
         codec_of(node, STATE).name, is_array(node), tags, defaults, parts, positions, _members(node)
     )

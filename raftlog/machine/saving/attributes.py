@@ -36,7 +36,8 @@ from raftlog.machine.values.models import is_model
 from raftlog.machine.values.nodes import OBJECT_TYPES, SET_TYPES
 from raftlog.machine.values.object_fields import SCALAR_TYPES, field_names
 from raftlog.machine.values.ordered_sets import PLAIN, in_order
-from raftlog.machine.values.type_tree import OPAQUE, is_native, is_table, type_tree
+from raftlog.machine.values.renames import StoredKeys
+from raftlog.machine.values.type_tree import OPAQUE, fits_msgspec, is_native, is_table, type_tree
 
 _STAND_INS: Mapping[Any, Any] = {
     collections.defaultdict: dict, collections.OrderedDict: dict, collections.Counter: dict, collections.deque: list,
@@ -68,10 +69,12 @@ class ClassState:
     table_names: tuple[str, ...] = ()
     """The attributes that are a `Table`, and so may be larger than memory."""
 
-    def __init__(self, owner: str, hints: Mapping[str, Any]) -> None:
+    def __init__(self, owner: str, hints: Mapping[str, Any], keys: StoredKeys | None = None) -> None:
         """Build the encoders for the attribute types in `hints`. Raises MachineRefused if a type cannot be encoded."""
         self._owner = owner
         self.hints = hints
+        self.keys = keys or StoredKeys()
+        """Encoded maps of attributes have keys. Views and all other dicts have the attributes' names."""
         saved = self.saved_types = {name: saved_type(hint) for name, hint in hints.items()}
         """What a snapshot holds for each attribute."""
         for name, hint in saved.items():
@@ -107,7 +110,7 @@ class ClassState:
         }
         native = {name: hint for name, hint in saved.items() if name not in self._decoders}
         self._floats = tuple(name for name, hint in native.items() if _holds_floats_in_objects(hint))
-        self._decode_native = msgspec.msgpack.Decoder(_shape(owner, native, self._decoders)).decode
+        self._decode_native = msgspec.msgpack.Decoder(_shape(owner, native, self._decoders, self.keys)).decode
         self.with_sets = tuple(name for name, hint in saved.items() if contains(hint, SET_TYPES))
         """The attributes whose types contain sets."""
 
@@ -130,17 +133,25 @@ class ClassState:
         """Decode what msgspec alone rejects, such as a named time zone or a default that its annotation forbids."""
         saved = self._decode_native(b"\x80")
         try:
-            for name, data in msgspec.msgpack.decode(content, type=dict[str, msgspec.Raw]).items():
+            for name, data in self.split_attributes(content).items():
                 if name not in self.saved_types:
                     continue
                 try:
-                    value = getattr(self._decode_native(msgspec.msgpack.encode({name: data})), name)
+                    value = getattr(self._decode_native(self.join_attributes({name: data})), name)
                 except msgspec.ValidationError:
                     value = codec_of(type_tree(self.saved_types[name]), STATE).decode(data)
                 setattr(saved, name, value)
         except ValueError:
             raise error from None
         return saved
+
+    def split_attributes(self, content: bytes) -> dict[str, msgspec.Raw]:
+        """Return the encoded values in a map of attributes, by name. Raises ValueError."""
+        return self.keys.by_name(msgspec.msgpack.decode(content, type=dict[str, msgspec.Raw]))
+
+    def join_attributes(self, values: Mapping[str, bytes | memoryview | msgspec.Raw]) -> bytes:
+        """Return the map of attributes that has these encoded values."""
+        return msgspec.msgpack.encode({self.keys.key_of(name): msgspec.Raw(values[name]) for name in values})
 
     def view(self, machine: object, *, has_more: bool = False) -> dict[str, Any]:
         """Return an immutable view of the attributes. Set `has_more` if a subclass saves further attributes itself.
@@ -161,7 +172,7 @@ class ClassState:
 
     def pieces(self, view: Mapping[str, Any]) -> Iterator[bytes]:
         """Encode a view in chunks. Raises MachineRefused if a value cannot be encoded."""
-        return plain_data.pieces(view, self._encoders)
+        return plain_data.pieces(view, self._encoders, self.keys.key_of)
 
     def summary(self, view: Mapping[str, Any]) -> Mapping[str, Any]:
         """Return the view to digest in place of `view`. It has the running digest of each table instead of its rows."""
@@ -186,9 +197,7 @@ class ClassState:
         # Decoding turns an int in a `float` field into a float. Undo that, or this replica would compute and encode
         # differently from one that never restored.
         if self._floats and self._written(saved) != content:
-            _restore_integers(
-                saved, msgspec.msgpack.decode(content, type=dict[str, msgspec.Raw]), self._floats
-            )
+            _restore_integers(saved, self.split_attributes(content), self._floats)
         return {name: value for name in self.names if (value := getattr(saved, name)) is not msgspec.UNSET}
 
     def assign(self, machine: object, values: Mapping[str, Any]) -> None:
@@ -214,12 +223,28 @@ class ClassState:
 
     def copy_from(self, machine: object, before: ClassState, old: object) -> None:
         """Copy from `old` to a new state machine the attributes that both classes annotate with the same type."""
-        ClassState.restore(self, machine, before.encode_attributes(old, self.same_typed(before)))
+        ClassState.restore(self, machine, self._copied(before, old, self.same_typed(before)))
+
+    def _copied(self, before: ClassState, old: object, names: Sequence[str]) -> Iterator[bytes]:
+        """Encode a predecessor's values for these attributes, as this class would have stored them."""
+        sources = {self.source_of(name, before): name for name in names}
+        chunks = before.encode_attributes(old, list(sources))
+        if all(before.keys.key_of(source) == self.keys.key_of(name) for source, name in sources.items()):
+            return chunks
+        values = before.split_attributes(b"".join(chunks))
+        return iter([self.join_attributes({sources[source]: data for source, data in values.items()})])
+
+    def source_of(self, name: str, before: ClassState) -> str:
+        """Return the name that a predecessor has for an attribute: the same name, or the one with the same key."""
+        return name if name in before.names else before.keys.name_of(self.keys.key_of(name))
 
     def same_typed(self, before: ClassState) -> list[str]:
         """Return the attributes that a migration copies."""
         return [
-            name for name in self.names if name in before.names and before.hints[name] == self.hints[name]
+            name
+            for name in self.names
+            if (source := self.source_of(name, before)) in before.names
+            and before.hints[source] == self.hints[name]
         ]
 
     def encode_attributes(self, machine: object, names: Sequence[str]) -> Iterator[bytes]:
@@ -270,9 +295,7 @@ class ClassState:
     ) -> tuple[str, object, object] | None:
         """Return the name and both values of the first attribute that differs between two snapshots. Order counts."""
         first, second = b"".join(ours), b"".join(theirs)
-        left, right = (
-            msgspec.msgpack.decode(snapshot, type=dict[str, msgspec.Raw]) for snapshot in (first, second)
-        )
+        left, right = self.split_attributes(first), self.split_attributes(second)
         name = next((name for name in left if bytes(left[name]) != bytes(right[name])), None)
         if name is None:
             return None
@@ -320,7 +343,7 @@ def _keeping_zones(encode: Callable[[Any], bytes], hint: Any) -> Callable[[Any],
 
 def can_save(hint: Any, *, only_native: bool = True) -> bool:
     """Return whether a snapshot can hold an attribute with this annotation."""
-    return is_native(saved_type(hint)) if only_native else why_unsupported(saved_type(hint)) is None
+    return fits_msgspec(saved_type(hint)) if only_native else why_unsupported(saved_type(hint)) is None
 
 
 def attributes_of(machine: object) -> dict[str, object]:
@@ -390,14 +413,17 @@ def saved_type(hint: Any) -> Any:
     return _STAND_INS[origin][arguments] if origin in _STAND_INS else hint
 
 
-def _shape(owner: str, saved: Mapping[str, Any], raw: Iterable[str]) -> type[msgspec.Struct]:
+def _shape(
+    owner: str, saved: Mapping[str, Any], raw: Iterable[str], keys: StoredKeys
+) -> type[msgspec.Struct]:
     """Return a struct type that decodes a snapshot's attributes, all of them optional, and skips those in `raw`."""
     fields: list[tuple[str, Any, Any]] = [(name, msgspec.Raw, msgspec.UNSET) for name in raw]
     fields += [
         (name, stored_type(hint, None, also=(msgspec.UnsetType,)), msgspec.UNSET)
         for name, hint in saved.items()
     ]
-    return msgspec.defstruct(f"{owner}State", fields, kw_only=True)
+    msgspec.msgpack.encode([*keys.renamed.values()])  # lets msgspec find a key that is not ASCII
+    return msgspec.defstruct(f"{owner}State", fields, kw_only=True, rename=keys.renamed or None)
 
 
 def stored_type(hint: Any, *wider: Any, also: tuple[Any, ...] = ()) -> Any:

@@ -2,6 +2,8 @@
 
 from typing import Annotated, Any, get_args, get_origin
 
+from raftlog.machine.values.renames import split_rename
+
 
 class ByKey:
     """Marks a dict, set or table whose keys are shard keys: a split moves each entry to the shard of its key.
@@ -53,8 +55,8 @@ def marks_of(hint: Any) -> set[type]:
 
 
 def without_marks(hint: Any) -> Any:
-    """Return an annotation as it was before its marks were added."""
-    if not marks_of(hint):
+    """Return an annotation as it was before its marks and its `RenamedFrom` were added."""
+    if not marks_of(hint := split_rename(hint)[0]):
         return hint
     base, *metadata = get_args(hint)
     others = [item for item in metadata if _as_mark(item) is None]

@@ -98,15 +98,17 @@ def view(
     return captured
 
 
-def pieces(captured: Mapping[str, Any], encoders: Encoders = _NO_ENCODERS) -> Iterator[bytes]:
-    """Encode a captured view in chunks of about 256 KiB.
+def pieces(
+    captured: Mapping[str, Any], encoders: Encoders = _NO_ENCODERS, key_of: Callable[[str], str] = str
+) -> Iterator[bytes]:
+    """Encode a captured view in chunks of about 256 KiB. `key_of` returns the key under which a name is stored.
 
     Raises:
         MachineRefused: a value cannot be encoded.
     """
     buffer: list[bytes] = []
     size = 0
-    for part in _parts(captured, encoders):
+    for part in _parts(captured, encoders, key_of):
         buffer.append(part)
         size += len(part)
         if size >= _PIECE_BYTES:
@@ -135,10 +137,10 @@ def split_map(content: bytes) -> list[msgspec.Raw] | None:
     )
 
 
-def _parts(captured: Mapping[str, Any], encoders: Encoders) -> Iterator[bytes]:
+def _parts(captured: Mapping[str, Any], encoders: Encoders, key_of: Callable[[str], str]) -> Iterator[bytes]:
     yield map_head(len(captured))
     for name, value in captured.items():
-        yield _encode(name)
+        yield _encode(key_of(name))
         try:
             yield from _parts_of(value, encoders.get(name, _encode))
         except _NO_ENCODING as error:

@@ -20,6 +20,7 @@ from raftlog.machine.saving.attributes import ClassState, attributes_of, can_sav
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.serialization import MachineRefused, why_unsupported
 from raftlog.machine.tracking.state import level_of
+from raftlog.machine.values.renames import StoredKeys
 from raftlog.util.annotations import annotations_of
 
 PARTS_KEY = "raftlog_parts"
@@ -35,7 +36,11 @@ SNAPSHOT_METHODS = ("capture", "write", "restore")
 
 
 def choose_state(
-    cls: Any, root: Any, hints: Callable[[Any], Mapping[str, Any]], has_native_calls: Callable[[], bool]
+    cls: Any,
+    root: Any,
+    hints: Callable[[Any], Mapping[str, Any]],
+    keys: Callable[[Any], StoredKeys],
+    has_native_calls: Callable[[], bool],
 ) -> ClassState | None:
     """Set up the snapshots of a state machine class, and return its serializer.
 
@@ -45,6 +50,7 @@ def choose_state(
         cls: the class being defined. It is modified, and may receive new snapshot methods.
         root: `Machine`, which this module cannot import without a cycle.
         hints: returns the attribute types of a class.
+        keys: returns the keys under which a class stores its attributes.
         has_native_calls: returns whether msgspec alone encodes all arguments and results, as 0.3.0 required.
 
     Raises:
@@ -58,7 +64,7 @@ def choose_state(
     parts: list[Any] = inheritance.saving_classes(cls, root, SNAPSHOT_METHODS)
     # The usual case: no class overrides the snapshot methods, so the annotated attributes are the state.
     if not parts:
-        cls._attributes = state = ClassState(cls.__name__, hints(cls))
+        cls._attributes = state = ClassState(cls.__name__, hints(cls), keys(cls))
         return state
     cls._saving_bases = () if parts == [cls] else tuple(parts)
     if parts == [cls]:
@@ -67,9 +73,10 @@ def choose_state(
     names = inheritance.attributes_outside(cls, parts, root)
     own_hints = {name: hint for name, hint in hints(cls).items() if name in names} if names else {}
     if not hasattr(cls, "use_scratch_folder"):
-        state = older = ComposedState(cls.__name__, own_hints, parts)
-        if not state.is_native and has_native_calls():
-            older = ComposedState(cls.__name__, own_hints, parts, only_native=True)
+        own_keys = keys(cls) if own_hints else StoredKeys()
+        state = older = ComposedState(cls.__name__, own_hints, own_keys, parts)
+        if not all(map(can_save, state.hints.values())) and has_native_calls():
+            older = ComposedState(cls.__name__, own_hints, own_keys, parts, only_native=True)
         return cast("ClassState | None", _compose(cls, state, older))
     if len(parts) > 1 or (own_hints and hasattr(cls, "write_shared")):
         raise MachineRefused(
@@ -131,7 +138,13 @@ class ComposedState(ClassState):
     by_name = False
 
     def __init__(
-        self, owner: str, hints: Mapping[str, Any], parts: Sequence[type], *, only_native: bool = False
+        self,
+        owner: str,
+        hints: Mapping[str, Any],
+        keys: StoredKeys,
+        parts: Sequence[type],
+        *,
+        only_native: bool = False,
     ) -> None:
         """`parts` are the base classes with a `capture`, `write` and `restore` of their own.
 
@@ -151,7 +164,7 @@ class ComposedState(ClassState):
         }
         hints = {**hints, **{name: GenericAlias(list, get_args(hints[name])) for name in self._sets}}
         hints = {name: hint for name, hint in hints.items() if can_save(hint, only_native=only_native)}
-        super().__init__(owner, hints)
+        super().__init__(owner, hints, keys)
         self._parts: Mapping[str, Any] = {getattr(part, "name", part.__name__): part for part in parts}
         if len(self._parts) < len(parts):
             raise MachineRefused(

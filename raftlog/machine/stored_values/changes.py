@@ -39,6 +39,8 @@ class Change(NamedTuple):
     place: str
     detail: str = ""
     """What would happen, as the rest of a sentence that begins with the place."""
+    annotation: str = ""
+    """The `RenamedFrom` that would declare the change as a rename."""
 
     @property
     def digest(self) -> str:
@@ -120,7 +122,7 @@ class ChangeFinder:
             path = form.part(step).path
             added = [form.fields[each].name for each in lacking if not stored.had_default(each)]
             if added and not stored.is_default(step, value):
-                self._report(replaced(path, value, self._shown, form.codec.name, added))
+                self._report(replaced(path, key, value, self._shown, form.codec.name, added))
             else:
                 self._report(Change(Kind.REMOVED, path))
         for step in lacking:
@@ -188,11 +190,14 @@ class ChangeFinder:
         self._report(Change(Kind.CHANGED, place.path, detail))
 
 
-def replaced(place: str, data: Data, shown: Callable[[object], str], owner: str, added: list[str]) -> Change:
-    """Describe a dropped value whose class adds names."""
+def replaced(
+    place: str, key: str, data: Data, shown: Callable[[object], str], owner: str, added: list[str]
+) -> Change:
+    """Describe a dropped value whose class adds names. `key` is the value's stored name."""
     value = "data" if container_in(data) else shown(decode_untyped(data))
     detail = f"would be lost: it holds {value}, and {owner} has {', '.join(added)} instead"
-    return Change(Kind.REPLACED, place, detail)
+    new_name = added[0] if len(added) == 1 else "NEW_NAME"
+    return Change(Kind.REPLACED, place, detail, f'{new_name}: Annotated[..., RenamedFrom("{key}")]')
 
 
 def varies(place: str, why: str) -> Change:

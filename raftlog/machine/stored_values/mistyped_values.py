@@ -24,7 +24,6 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.stored_values.changes import Change, Kind
 from raftlog.machine.stored_values.places import Form, Place, decode_untyped, split_fields
 from raftlog.machine.tracking.state import level_of
-from raftlog.machine.values.codec import map_head
 from raftlog.machine.values.nodes import classes_of
 from raftlog.machine.values.type_tree import type_tree
 
@@ -90,11 +89,13 @@ class Repair:
 
     def of_attributes(self, content: bytes) -> bytes:
         """Repair a map of attributes. Raises AnnotationChanged or ValueError."""
-        attributes: dict[str, Data | None] = dict(split_fields(content))
+        attributes: dict[str, Data | None] = dict(self._saving.split_attributes(content))
         for name, hint in self._saving.saved_types.items():
             if (data := attributes.get(name)) is not None:
                 attributes[name] = self.of_attribute(name, Place(name, type_tree(hint)), data)
-        return _encode({name: Raw(data) for name, data in attributes.items() if data is not None})
+        return self._saving.join_attributes(
+            {name: data for name, data in attributes.items() if data is not None}
+        )
 
     def of_attribute(self, name: str, place: Place, data: Data) -> Data | None:
         """Repair an attribute or some of its rows. None stands for the initial value. Raises AnnotationChanged."""
@@ -127,7 +128,7 @@ class Repair:
 
     def _decodes(self, data: Data) -> bool:
         try:
-            self._saving.decode(b"".join((map_head(1), _encode(self._name), data)), self._level)
+            self._saving.decode(self._saving.join_attributes({self._name: data}), self._level)
         except ValueError:
             return False
         return True

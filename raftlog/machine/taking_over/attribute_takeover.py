@@ -75,7 +75,9 @@ class AttributeTakeover:
                 raise ValueError("the other code has saved its state itself, and not as attributes")
         for _ in range(attributes.rows):
             with self.restoring(""):
-                names.append(name := msgspec.msgpack.decode(values.value(), type=str))
+                names.append(
+                    name := self._saving.keys.name_of(msgspec.msgpack.decode(values.value(), type=str))
+                )
             with self.restoring(name):
                 if name in skipped:
                     values.value()
@@ -98,7 +100,7 @@ class AttributeTakeover:
 
     def restore_as_is(self, machine: StateMachine, name: str, data: Data) -> None:
         """Restore one attribute without repairs. A new field keeps the default that it gets now."""
-        self._saving.restore(machine, (map_head(1), _encode(name), data))
+        self._saving.restore(machine, (map_head(1), _encode(self._saving.keys.key_of(name)), data))
         if self._level >= COMMANDS_ARE_ATOMIC and name not in self._saving.table_names:
             fill_defaults(getattr(machine, name, None))
 
@@ -144,7 +146,9 @@ class AttributeTakeover:
             if (is_initial := self._meanings.is_initial(name, data)) is None:
                 is_initial = has_only_zeros and bytes(data) in _ZEROS
             if added and not is_initial:
-                self._losses.add(replaced(path, data, self._shown, self._cls.name, added))
+                self._losses.add(
+                    replaced(path, self._saving.keys.key_of(name), data, self._shown, self._cls.name, added)
+                )
             else:
                 self._losses.add(Change(Kind.REMOVED, path))
 
@@ -229,7 +233,7 @@ class AttributeTakeover:
     # -- comparing
 
     def _decode(self, name: str, data: Data) -> Any:
-        value = self._saving.decode(b"".join((map_head(1), _encode(name), data)), self._level)[name]
+        value = self._saving.decode(self._saving.join_attributes({name: data}), self._level)[name]
         if self._level >= COMMANDS_ARE_ATOMIC:
             fill_defaults(value)
         return value

@@ -10,7 +10,7 @@ from raftlog.machine.stored_values.changes import Change, Kind
 WRITE_MIGRATION: Final = "name the `predecessor`, write `migrate` and raise `version`, which cannot be undone"
 _MAX_NAMED: Final = 5
 WAYS_OUT: Final = {
-    Kind.REPLACED: f"to keep a value, keep its name, or {WRITE_MIGRATION}",
+    Kind.REPLACED: f"to convert a value, {WRITE_MIGRATION}",
     Kind.UNCONVERTED: KEEP_OLD_FORM,
     Kind.MISTYPED: "to keep a mistyped value, let the annotation allow it, as in `int | float`",
 }
@@ -79,7 +79,9 @@ class Losses:
         changes = [change for change in changes if change.digest not in self._approved]
         if changes and not self._accepts_loss:
             kinds = {change.kind for change in changes}
-            ways = "; ".join(way for kind, way in WAYS_OUT.items() if kind in kinds)
+            renames = list(dict.fromkeys(f"`{each.annotation}`" for each in changes if each.annotation))
+            declare = [f"to declare a rename, write {' and '.join(renames[:_MAX_NAMED])}"] if renames else []
+            ways = "; ".join([*declare, *(way for kind, way in WAYS_OUT.items() if kind in kinds)])
             error = NameReplaced if kinds & {Kind.REPLACED, Kind.UNCONVERTED} else StateLost
             lost = error(_listed(changes) + (ways and f" ({ways})"))
             lost.named = frozenset(change.digest for change in changes)

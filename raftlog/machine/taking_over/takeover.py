@@ -80,7 +80,7 @@ class TakenOver(NamedTuple):
         if has_tables:
             from raftlog.machine.atomic.table_stream import with_tables_as_dicts
 
-            chunks = with_tables_as_dicts(chunks, dict.fromkeys(self.affected_tables))
+            chunks = with_tables_as_dicts(chunks, saving.keys.by_key(dict.fromkeys(self.affected_tables)))
         yield from cast("Iterator[bytes]", chunks)
 
 
@@ -247,7 +247,7 @@ class Takeover:
                 with attributes.restoring(name):
                     attributes.with_repair(name, others.pop(name), partial(load, name))
         for head, batches in tables:
-            names.append(name := head.name)
+            names.append(name := saving.keys.name_of(head.name))
             if name in self.skipped:
                 continue
             losses.table = name
@@ -307,6 +307,7 @@ class Takeover:
             for name in old:
                 self._losses.add(Change(Kind.REMOVED, f"{machine.name}.{name}"))
             return
+        old = machine._state.keys.by_name(old)
         for name in filter(old.__contains__, machine._state.names):
             if (data := attributes.repaired(name, old[name])) is not None:  # as `rebuild` has done
                 attributes.compare_whole(machine, name, data)

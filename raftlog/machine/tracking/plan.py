@@ -10,6 +10,7 @@ from raftlog.machine import inheritance
 from raftlog.machine.tracking.record_trackers import HelperTracker
 from raftlog.machine.tracking.tracker_builder import TrackerBuilder, unchecked_tracker
 from raftlog.machine.tracking.trackers import Tracker, UncheckedTracker
+from raftlog.machine.values.renames import StoredKeys
 from raftlog.machine.values.type_tree import type_tree
 
 HELPER_CLASSES: Final = "_helper_classes"
@@ -31,6 +32,7 @@ class Plan:
         self.saved_types: Mapping[str, Any] = {} if saving is None else saving.saved_types
         hints = self.hints = {name: saving.hints[name] for name in self.saved_types if name not in ignored}
         """The annotation of each attribute that is saved by its type."""
+        self.keys: StoredKeys = StoredKeys() if saving is None else saving.keys
         self._bases = bases
         self.ignored = frozenset(ignored)
         """The members that something else rolls back, such as tables."""

@@ -21,6 +21,7 @@ from raftlog.machine.tracking.value_tree import HIDDEN_FIELDS, form_of, is_froze
 from raftlog.machine.values.codec import run_init_hooks
 from raftlog.machine.values.nodes import ObjectType, classes_of
 from raftlog.machine.values.ordered_sets import OrderedSet
+from raftlog.machine.values.type_tree import first_names
 from raftlog.machine.values.unstored import assigned_by_hooks, is_cache, unstored_attributes
 
 _HOOK_REMEDY: Final = (
@@ -41,6 +42,8 @@ class RecordTracker(NodeTracker):
         cls: Any = classes_of(node)[0]
         self._class = cls
         self.names = tuple(fields)
+        renamed = first_names(cls)
+        self.first_names = tuple(renamed.get(name, name) for name in fields)
         self._name_set = frozenset(fields)
         self.parts = tuple(fields.values())
         self._defaults = {field.name: _default_of(field) for field in node.fields}

@@ -457,7 +457,9 @@ class TrackedState:
             foreign = {
                 tracker for name in ready_made & names.keys() for tracker in self._nested_trackers[name]
             }
-            self._digest = WriteDigest([name for name in names if name not in ready_made], foreign)
+            self._digest = WriteDigest(
+                {name: self.plan.keys.key_of(name) for name in names if name not in ready_made}, foreign
+            )
         if (store := getattr(machine, "_raftlog_store", None)) is not None:
             store.set_level(machine, level)
 
@@ -543,7 +545,9 @@ class TrackedState:
         tables = (
             (name, table.rows) for name, table in store.tables.items() if name not in self.plan.ready_made
         )
-        return self._digest.take((name, rows.totals.digest) for name, rows in tables if rows.count)
+        return self._digest.take(
+            (self.plan.keys.key_of(name), rows.totals.digest) for name, rows in tables if rows.count
+        )
 
     def committed_members(self, machine: Any) -> dict[str, Any]:
         """Return the instance's members without the assignments of the running call. For any thread."""

@@ -20,6 +20,7 @@ import msgspec
 
 from raftlog.machine.values.models import is_model
 from raftlog.machine.values.object_fields import SCALAR_TYPES, field_names, set_field
+from raftlog.machine.values.type_tree import first_names
 
 HIDDEN_FIELDS: Final = ("__pydantic_private__", "__pydantic_extra__")
 """The attributes in which a model keeps saved values other than its fields."""
@@ -37,6 +38,8 @@ class Form(NamedTuple):
     """Returns the values directly within a value, except for keys and the members of sets."""
     names: tuple[str, ...] = ()
     """The attributes that hold the parts of an object."""
+    first_names: tuple[str, ...] = ()
+    """The `names` before any declared rename."""
 
 
 def _form_of(cls: type) -> Form | None:
@@ -52,11 +55,14 @@ def _form_of(cls: type) -> Form | None:
     if issubclass(cls, tuple):
         return Form(False, iter)
     names = field_names(cls)
+    first = tuple(first_names(cls).get(name, name) for name in names)
     if is_model(cls):
         parts = lambda model: (*map(vars(model).get, names), *_hidden_parts(model))  # noqa: E731
-        return Form(not is_frozen(cls), parts, (*names, *HIDDEN_FIELDS))
+        return Form(not is_frozen(cls), parts, (*names, *HIDDEN_FIELDS), (*first, *HIDDEN_FIELDS))
     if names or dataclasses.is_dataclass(cls):
-        return Form(not is_frozen(cls), lambda value: map(getattr, repeat(value), names, repeat(None)), names)
+        return Form(
+            not is_frozen(cls), lambda value: map(getattr, repeat(value), names, repeat(None)), names, first
+        )
     return None
 
 

@@ -12,6 +12,8 @@ MessagePack arrays. Each begins with the command's ordinal and a *label* of the 
 | `[[ordinal, label], length, items]` | a list whose items have shifted, with the items beyond its former length |
 | `[table, sum of its row hashes]` | each table that has rows, once for the entry |
 
+A renamed attribute, or a renamed field of an object, counts with its first name.
+
 The label of an attribute's value is the attribute's name. Any other container has its length, and any other
 object the array of its fields, with nil for those that are neither simple nor a UUID. So a write to one of two similar
 nodes looks like a write to the other. Exact paths would need a parent for each node, and half as much memory again.
@@ -54,18 +56,19 @@ class WriteDigest:
     Invariant: nothing depends on the identity of an immutable value, which differs after a restore.
     """
 
-    __slots__ = ("_added", "_foreign", "_names", "_subtracted")
+    __slots__ = ("_added", "_foreign", "_keys", "_names", "_subtracted")
 
-    def __init__(self, names: Sequence[str], foreign: Container[Any]) -> None:
-        """Cover the attributes with these names. `foreign` has the trackers of all values in the other attributes."""
-        self._names = names
+    def __init__(self, keys: Mapping[str, str], foreign: Container[Any]) -> None:
+        """Cover these attributes, given with their stored keys. `foreign` has the trackers in all other attributes."""
+        self._names = tuple(keys)
+        self._keys = keys
         self._foreign = foreign
         self._added: list[tuple[Any, ...]] = []
         self._subtracted: list[tuple[Any, ...]] = []
 
     def add_state(self, members: Mapping[str, Any]) -> None:
         """Count each attribute as assigned, as after a migration."""
-        self._added += [(0, name, canonical(members.get(name))) for name in self._names]
+        self._added += [(0, key, canonical(members.get(name))) for name, key in self._keys.items()]
 
     def take(self, tables: Iterable[tuple[str, int]] = ()) -> int:
         """Return the hash of these tables and of the changes since the last call."""
@@ -89,11 +92,11 @@ class WriteDigest:
         for name in self._names:
             if (new := members.get(name)) is not (old := before.get(name)):
                 if (cls := type(new)) is not type(old) or cls not in _SIMPLE:
-                    self._add_assignment((ordinal, name), old, new)
+                    self._add_assignment((ordinal, self._keys[name]), old, new)
                 elif new != old:
-                    added.append((ordinal, name, new))
+                    added.append((ordinal, self._keys[name], new))
             elif new is first:
-                label = name
+                label = self._keys[name]
         if not writes:
             return
         if label and commit is None and len(writes) == 1 and isinstance(first, dict):
@@ -131,14 +134,14 @@ class WriteDigest:
         label: Any = None
         for name in self._names:
             if members.get(name) is node:
-                label = name
+                label = self._keys[name]
         if label is None and (not tracker.is_exclusive or tracker in self._foreign):
             return
         steps: Iterable[tuple[Any, Any, Any]]
         if not isinstance(node, Tracked):
             fields = tracker.read(node)
             label = label or (fields if _are_simple(map(type, fields)) else [*map(_in_label, fields)])
-            steps = zip(tracker.names, writes[0][2], fields)  # noqa: B905 - a keyword is slow
+            steps = zip(tracker.first_names, writes[0][2], fields)  # noqa: B905 - a keyword is slow
         elif isinstance(node, dict):
             olds = {write[2]: write[3] for write in reversed(writes)}
             steps = [(canonical(key), old, _get(node, key, ABSENT)) for key, old in olds.items()]
@@ -249,7 +252,7 @@ def canonical(value: Any, skipped: Container[int] = ()) -> Any:
     if (form := form_of(cls)) is None:
         return _canonical_leaf(value)
     parts = _all_canonical(form.parts(value), skipped)
-    return (cls.__name__, dict(zip(form.names, parts, strict=True))) if form.names else parts
+    return (cls.__name__, dict(zip(form.first_names, parts, strict=True))) if form.names else parts
 
 
 def _all_canonical(values: Iterable[Any], skipped: Container[int]) -> list[Any]:

@@ -18,6 +18,7 @@ from datetime import UTC, datetime, timedelta
 from enum import Enum
 from functools import cached_property, partial
 from itertools import chain, cycle, repeat
+from operator import attrgetter
 from typing import Annotated, Any, Final, NamedTuple, Self, get_origin
 from zoneinfo import ZoneInfo
 
@@ -39,6 +40,7 @@ from raftlog.machine.values.nodes import (
     children,
     classes_of,
     has_node,
+    is_positional,
     unwrapped,
     walk_type,
 )
@@ -50,7 +52,8 @@ from raftlog.machine.values.object_fields import (
     undeclared_attribute,
 )
 from raftlog.machine.values.ordered_sets import ORDERED, PLAIN, OrderedSet, in_order
-from raftlog.machine.values.type_tree import is_native, type_tree, zone_named
+from raftlog.machine.values.renames import json_names
+from raftlog.machine.values.type_tree import fits_msgspec, is_native, type_tree, zone_named
 
 MAX_JSON_DEPTH: Final = 64
 TYPE_KEY: Final = "$type"
@@ -87,6 +90,8 @@ class Use(NamedTuple):
     """Whether a field may have its default although its annotation forbids that value."""
     takes_fields: bool = False
     """Whether a dict, or an object of another class, may supply the fields of an object."""
+    is_like_msgspec: bool = False
+    """Whether to write the bytes that msgspec has written before a field was renamed."""
     check_zone: Callable[[Any, Any], None] | None = None
     """Gets each datetime or time with an unusual zone and its decoded copy, and may reject the value."""
 
@@ -143,7 +148,9 @@ def decoder(annotation: Any, use: Use) -> Callable[[Any], Any]:
 
 def own_encoder(annotation: Any, use: Use) -> Callable[[Any], bytes] | None:
     """Return the encoder of an annotation, or None if msgspec encodes the annotation."""
-    return None if is_native(annotation) else codec_of(type_tree(annotation), use).encode
+    if is_native(annotation):
+        return None
+    return codec_of(type_tree(annotation), use._replace(is_like_msgspec=fits_msgspec(annotation))).encode
 
 
 def codec_of(node: shapes.Type, use: Use) -> Codec:
@@ -373,7 +380,7 @@ class UnionCodec(Codec):
         shared = {kind for kind in wires if wires.count(kind) > 1} - {type(None)}
         # Tagged structs tell themselves apart. A dict may itself look like a wrapper.
         untagged = [codec for codec in self.alternatives if getattr(codec, "tag", None) is None]
-        is_ambiguous = any(shared.intersection(codec.wire) for codec in untagged)
+        is_ambiguous = not use.is_like_msgspec and any(shared.intersection(codec.wire) for codec in untagged)
         self.wrapped = [
             codec for codec in self.alternatives if is_ambiguous and {*shared, dict} & {*codec.wire}
         ]
@@ -467,6 +474,11 @@ class _Field:
                 return self._new_default()
             raise Mismatch.at(self.step, error) from None
 
+    def is_omitted(self, value: Any) -> bool:
+        """Return whether `omit_defaults` leaves out a value."""
+        factory = self._field.default_factory
+        return value is self.default or (factory in (list, dict) and type(value) is factory and not value)
+
     def _new_default(self) -> Any:
         return self.default if type(self.default).__hash__ is not None else copy.deepcopy(self.default)
 
@@ -490,7 +502,7 @@ class _Record(Codec):
         super().__init__(node, use)
         self._node = node
         self._cls: Any = self.classes[0]
-        self._is_array = isinstance(node, shapes.NamedTupleType) or getattr(node, "array_like", False)
+        self._is_array = is_positional(node)
         self._is_strict = isinstance(node, shapes.NamedTupleType) or getattr(
             node, "forbid_unknown_fields", False
         )
@@ -506,16 +518,29 @@ class _Record(Codec):
             for at, field in enumerate(node.fields, len(self._head))
         ]
         self._keys = [*self._head, *(field.key for field in self._fields)]
+        self._by_name = {field.name: field for field in self._fields}
+        self._names = {field.key: field.name for field in self._fields}
+        self._written = self._fields
+        self._omits_defaults = False
+        if use.is_like_msgspec and isinstance(node, shapes.StructType):
+            self._omits_defaults = self._cls.__struct_config__.omit_defaults
+        elif use.is_like_msgspec and isinstance(node, shapes.DataclassType):
+            self._written = [self._by_name[name] for name in field_names(self._cls)]
+            if hasattr(self._cls, "__attrs_attrs__") and not self._cls.__dictoffset__:
+                self._written.sort(key=attrgetter("key"))  # the order of slots
 
     def plain(self, value: Any) -> Any:
         if self._cls is dict:
             if not isinstance(value, dict):
                 raise self._mismatch(value)
-            if not self.use.is_result and (unknown := [key for key in value if key not in self._keys]):
+            fields = self._by_name
+            if not self.use.is_result and (unknown := [name for name in value if name not in fields]):
                 raise Mismatch(f"The key {unknown[0]!r} is not declared, and would be dropped")
-            fields = {field.key: field for field in self._fields}
-            keys = self._keys if self.use.is_sorted else value
-            return {key: fields[key].plain(value[key]) for key in keys if key in value and key in fields}
+            return {
+                fields[name].key: fields[name].plain(value[name])
+                for name in (fields if self.use.is_sorted else value)
+                if name in value and name in fields
+            }
         if type(value) is not self._cls:
             if self.use.takes_fields and not isinstance(value, self._cls):
                 return self._plain_fields(self._fields_in(value))
@@ -523,15 +548,20 @@ class _Record(Codec):
         if self._may_hide_attributes and not self.use.is_result and (loss := undeclared_attribute(value)):
             raise Mismatch(f"The object {loss}")
         data = dict(self._head)
-        for field in self._fields:
+        for field in self._written:
             if (item := getattr(value, field.name, UNSET)) is not UNSET or self._is_array:
                 data[field.key] = field.plain(item)
+        for field in reversed(self._fields) if self._omits_defaults else ():
+            if field.is_omitted(getattr(value, field.name)):
+                data.pop(field.key, None)
+            elif self._is_array:
+                break
         return list(data.values()) if self._is_array else data
 
     def _fields_in(self, value: Any) -> dict[Any, Any]:
         """Return the fields, by name, that a dict or an object of another class supplies."""
         if isinstance(value, dict):
-            names: dict[Any, Any] = {field.key: field.name for field in self._fields}
+            names: dict[Any, Any] = {json_names(field)[0]: field.name for field in self._node.fields}
             return {names.get(key, key): item for key, item in value.items()}
         if self._is_array and isinstance(value, list | tuple) and len(value) == len(self._fields):
             return {field.name: item for field, item in zip(self._fields, value, strict=True)}
@@ -575,7 +605,7 @@ class _Record(Codec):
                 raise Mismatch(f"Invalid value {got!r:.60} for the tag")
         values = {field.name: field.decode(parts.get(field.key)) for field in self._fields}
         if self._cls is dict:
-            return {key: values[key] for key in parts if key in values}
+            return {self._names[key]: values[self._names[key]] for key in parts if key in self._names}
         try:
             if isinstance(self._node, shapes.DataclassType):
                 value = build_dataclass(self._cls, values)
@@ -624,13 +654,13 @@ class _Model(_Record):
         data = {field.key: field.plain(values[field.name]) for field in self._fields if field.name in values}
         if len(values) > len(data) or self._cls.__pydantic_post_init__:
             names = {*values, *(getattr(value, "__pydantic_private__", None) or ())}
-            names -= {*data, *self._cls.__private_attributes__}
+            names -= {*self._by_name, *self._cls.__private_attributes__}
             if not self.use.is_result and (
                 lost := [name for name in names if not hasattr(type(value), name)]
             ):
                 raise Mismatch(f"The attribute `{min(lost)}` would be dropped: annotate it in {self.name}")
-        given = getattr(value, "model_fields_set", data)
-        if unset := [name for name in data if name not in given]:
+        given, present = getattr(value, "model_fields_set", self._by_name), self._names
+        if unset := [key for key in data if present[key] not in given]:
             data[UNSET_KEY] = unset
         for field in self._private:
             if (item := getattr(value, field.name, UNSET)) is not UNSET:

@@ -18,6 +18,7 @@ from msgspec import inspect as shapes
 
 from raftlog.machine.values.nodes import OBJECT_TYPES, classes_of, has_node, walk_type
 from raftlog.machine.values.object_fields import set_field
+from raftlog.machine.values.renames import json_names
 from raftlog.machine.values.validation import InvalidValue
 from raftlog.util.units import parse_duration, unit_needed
 
@@ -208,7 +209,9 @@ def _map_object(
                 for at, each in enumerate(value)
             ]
     elif isinstance(value, dict) and (tag is None or value.get(node.tag_field, tag) == tag):
-        return _map_fields([(field.encode_name, mapper) for field, mapper in own if mapper], value, convert)
+        return _map_fields(
+            [(json_names(field)[0], mapper) for field, mapper in own if mapper], value, convert
+        )
     return value
 
 

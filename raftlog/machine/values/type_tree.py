@@ -1,6 +1,7 @@
 """`type_tree`: describes an annotation as `msgspec.inspect.type_info` does, also where msgspec cannot.
 
 A *native* annotation is encoded by msgspec alone, as in every release. `codec` encodes all other supported types.
+That includes a type that *fits msgspec* except for a renamed field in a map, since msgspec would write the new name.
 """
 
 import collections.abc as abc
@@ -35,9 +36,11 @@ from raftlog.machine.values.nodes import (
     children,
     classes_of,
     has_node,
+    is_positional,
     unwrapped,
     walk_type,
 )
+from raftlog.machine.values.renames import InvalidRename, RenamedField, RenamedFrom, renames_in
 from raftlog.util.annotations import hints_of
 
 OPAQUE = "has no concrete type: name the exact type, or use Any for JSON values"
@@ -116,7 +119,22 @@ def type_tree(annotation: Any) -> shapes.Type:
 
 def is_native(annotation: Any) -> bool:
     """Return whether msgspec alone encodes the values of an annotation."""
+    return (tree := _native_tree(annotation)) is not None and not has_renamed_keys(tree)
+
+
+def fits_msgspec(annotation: Any) -> bool:
+    """Return whether an annotation would be native without its `RenamedFrom` annotations."""
     return _native_tree(annotation) is not None
+
+
+def has_renamed_keys(root: shapes.Type) -> bool:
+    """Return whether a type contains a renamed field that is encoded by name, and not by position."""
+    return RenamedFrom.is_used and any(
+        isinstance(field, RenamedField)
+        for node in walk_type(root)
+        if isinstance(node, OBJECT_TYPES) and not is_positional(node)
+        for field in node.fields
+    )
 
 
 def is_table(hint: Any) -> bool:
@@ -167,11 +185,58 @@ def _native_tree(annotation: Any) -> shapes.Type | None:
         return None
     if not is_safe(root, ()):
         return None
+    try:
+        for node in walk_type(root):
+            _apply_renames(node)
+    except UnsupportedType:  # `_translate` reports the mistake, with the path to its class
+        return None
     _prepare_names(root)
     if len(_native_trees) >= _MAX_CACHED_TREES:
         _native_trees.clear()
     _native_trees[id(annotation)] = annotation, root
     return root
+
+
+def _apply_renames(node: shapes.Type) -> shapes.Type:
+    """Give the renamed fields of an object their first names, in place. Raises UnsupportedType."""
+    if not RenamedFrom.is_used or not isinstance(node, OBJECT_TYPES):
+        return node
+    cls = get_origin(node.cls) or node.cls
+    try:
+        renames = renames_of(cls)
+    except InvalidRename as error:
+        raise UnsupportedType(f"has a wrong rename: {cls.__name__}.{error}") from None
+
+    def renamed(field: shapes.Field) -> shapes.Field:
+        if (rename := renames.get(field.name)) is None or isinstance(field, RenamedField):
+            return field
+        return RenamedField(
+            **msgspec.structs.asdict(field) | {"encode_name": rename.names[0]},
+            json_name=field.encode_name,
+            former_json_names=rename.json_names,
+        )
+
+    if renames:
+        node.fields = tuple(map(renamed, node.fields))
+        if isinstance(node, shapes.TypedDictType):
+            node.fields = tuple(sorted(node.fields, key=attrgetter("encode_name")))
+        if isinstance(node, ModelType):
+            node.private = tuple(sorted(map(renamed, node.private), key=attrgetter("encode_name")))
+    return node
+
+
+@cache
+def renames_of(cls: Any) -> Mapping[str, RenamedFrom]:
+    """Return the renames in a class with fields, by the present name. Raises InvalidRename."""
+    if models.is_model(cls):
+        hints = {name: models.annotation_of(info) for name, info in models.fields_of_class(cls).items()}
+        private = cls.__private_attributes__
+        return renames_in(hints | {name: _declared_hints(cls).get(name, Any) for name in private})
+    taken = {}
+    if issubclass(cls, msgspec.Struct):
+        taken = dict(zip(cls.__struct_encode_fields__, cls.__struct_fields__, strict=True))
+        taken |= {field: "the tag" for field in [cls.__struct_config__.tag_field] if field}
+    return renames_in(_declared_hints(cls), taken)
 
 
 def _prepare_names(root: shapes.Type) -> None:
@@ -221,7 +286,7 @@ def _translate(annotation: Any, scope: _Scope) -> shapes.Type:
     if origin in (*_COLLECTIONS, dict, abc.Mapping, abc.MutableMapping):
         return _container(annotation, scope)
     if isinstance(origin, type) and (node := _object(annotation, scope)) is not None:
-        return node
+        return _apply_renames(node)
     return _leaf(annotation, scope)
 
 
@@ -245,7 +310,7 @@ def _union(annotation: Any, scope: _Scope) -> shapes.Type:
         part for node in nodes for part in (node.types if isinstance(node, shapes.UnionType) else [node])
     ]
     classes = {cls for node in nodes for cls in classes_of(node)}
-    if is_native(annotation):
+    if fits_msgspec(annotation):
         return nodes[0] if len(nodes) == 1 else shapes.UnionType(tuple(nodes))
     if len({cls.__name__ for cls in classes}) < len(classes):
         raise UnsupportedType(
@@ -349,6 +414,15 @@ def zone_named(key: str) -> ZoneInfo:
         raise UnknownZone(
             f"this host has no time zone {key!r:.80}: check the name, or update tzdata"
         ) from None
+
+
+def first_names(cls: type) -> dict[str, str]:
+    """Return the first name of each renamed field of a class whose tree has been built, by the present name."""
+    try:
+        renames = renames_of(cls) if RenamedFrom.is_used else {}
+    except NameError, TypeError:  # a class without a tree, such as a helper of a ready-made state machine
+        return {}
+    return {name: rename.names[0] for name, rename in renames.items()}
 
 
 # -- classes with fields

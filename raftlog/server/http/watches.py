@@ -16,6 +16,7 @@ from raftlog.machine.json_calls import read_words, result_form
 from raftlog.machine.json_form import BadJson
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Refusal, Result, refusal
+from raftlog.machine.values.renames import json_names
 from raftlog.node.watch_memory import Outbox
 from raftlog.server.access import AccessRole
 from raftlog.server.http.call_runner import (
@@ -185,7 +186,7 @@ class WatchStreams:
 
 
 def _read_arguments(request: web.Request, method: Method[..., ..., Any]) -> tuple[Any, ...]:
-    names = method.call.names
+    names = [name for field in method.call.parameters for name in json_names(field)]
     check_query(request, [*names, *(f"{name}:" for name in names)])
     words = [f"{name}={value}".encode() for name, value in request.query.items()]
     try:
