@@ -50,6 +50,7 @@ STEPS: Final = (
     "cold",
     "busy",
     "field",
+    "rename",
     "wipe",
     "split",
 )
@@ -113,6 +114,16 @@ class Cluster(Store):
     async def field(self) -> dict[str, float]:
         self.fields += f"    added_{self.entries}: int = 0\n"
         return {"longest wait in a deployment that adds a field, s": await self._deploy()}
+
+    async def rename(self) -> dict[str, float]:
+        """Rename a field, and go back, so that the later steps have the usual rows."""
+        plain, self.note = self.note, 'remark: Annotated[str, raftlog.RenamedFrom("note")]'
+        figures = {
+            "longest wait in a deployment that renames a field, s": await self._deploy(),
+            "a batched update with that field, processor µs": await self.time_batches(self.entries),
+        }
+        self.note = plain
+        return figures | {"longest wait in going back from that rename, s": await self._deploy()}
 
     async def disk(self) -> dict[str, float]:
         files = {status.st_ino: status.st_blocks * 512 for status in map(os.stat, self._files("n1"))}
@@ -267,6 +278,8 @@ def main(
     Ten million entries need about 15 GB of disk. The nodes inherit a limit of memory, such as `ulimit -d 524288`.
     """
     checkouts, steps = [HERE, *filter(None, [against])], [step for step in STEPS if step in (only or STEPS)]
+    if against and not only:  # the other checkout may lack `RenamedFrom`
+        steps.remove("rename")
     with ProgressBar() as bar, ExitStack() as stack:
         clusters = [
             Cluster(

@@ -37,12 +37,13 @@ from hashlib import blake2b
 from itertools import islice
 from typing import Annotated
 
+import raftlog
 from raftlog import ByKey, Machine, Table, command, query
 
 @dataclass
 class Row:
     owner: str
-    note: str
+    {note}
     amount: int
     paid: bool = False
 {fields}
@@ -96,10 +97,14 @@ class Store(Subject):
     ) -> None:
         self.fields = ""
         """Further fields of a row, from the next change of the code on."""
+        self.note = "note: str"
+        """The declaration of a field that no method names."""
         super().__init__(
             directory,
             checkout,
-            lambda limit: _MODULE.format(container=container, fields=self.fields, limit=limit),
+            lambda limit: _MODULE.format(
+                container=container, note=self.note, fields=self.fields, limit=limit
+            ),
             count,
         )
         self.amounts = Counter[int]()
