@@ -4,7 +4,8 @@
   `LogClock`, `BindsToSessions`, `ComparedInParts`.
 - Use the leader's memory, and answer queries later: `LeaderView`, `QueuedCommands`, `QueryCaller`, `AnswerLater`,
   `AnswerBeside`.
-- Limit the state's size: `HasQuota`, `QuotaUsage`, and that of events: `EmittedTooMuch`. Hide erased data: `WithholdsEvents`.
+- Limit the state's size: `HasQuota`, `QuotaUsage`. Hide erased data: `WithholdsEvents`.
+- Skip an event that exceeds the limit of its command: `EmittedTooMuch`.
 - Back up attached groups: `HasCheckpoints`, `CheckpointAt`, `HasAttachedGroups`, `AttachedMatch`.
 - Print untrusted text: `printable`. Read users' text files: `decode_text`, `read_lines`, `SqlScript`.
 - Classify SQL: `SqlStatement`.

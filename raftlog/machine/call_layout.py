@@ -6,7 +6,7 @@ A *path* names a place in a call: `pay/1.currency` is the field `currency` of th
 and unions add no step. A place that is encoded by position also has a path with its name, such as `pay/2=note`.
 The paths in an *output* begin with `pay/result` for a result, `pay/Short` for an error, and `/Paid` for an event.
 
-An *outline* is a layout that says only which fields have defaults, and has no rules. It serves for outputs, which
+An *outline* is a layout that says only which fields have defaults, and has no limits. It serves for outputs, which
 nothing rewrites.
 """
 
@@ -53,6 +53,17 @@ _decode_names = msgspec.msgpack.Decoder(list[str]).decode
 _WRAPPER_START = map_head(2) + encode(TYPE_KEY)
 _OPTIONAL = (b"",)
 """Stands for any default in an outline."""
+_CLOSED = "closed"
+"""The only rule in an outline: the decoder rejects a field that it does not know."""
+_READ_AS = {
+    "int": ("float", "Decimal"),
+    "float": ("Decimal",),
+    "bytes": ("bytearray",),
+    "bytearray": ("bytes",),
+    **dict.fromkeys(("date", "time", "timedelta", "UUID", "Decimal"), ("str",)),
+    **dict.fromkeys(("bool", "str", "datetime", "NoneType"), ()),
+}
+"""For each built-in scalar, the other scalars that decode all its values."""
 
 
 class Form(IntEnum):
@@ -125,7 +136,7 @@ def compare(writer: Part, reader: Part, path: str, removed: Collection[str] = ()
     surplus = gaps.get(_Gap.SURPLUS)
     lacking = gaps.get(_Gap.OPTIONAL) or gaps.get(_Gap.REQUIRED) or gaps.get(_Gap.DROPPED)
     if is_replaced := bool(surplus and lacking):
-        reason = f"`{surplus}` has no place, and `{lacking}` would get no value"
+        reason = f"`{surplus}` has no place, and `{lacking}` would get no value (a rename needs RenamedFrom)"
     elif lacking := gaps.get(_Gap.DROPPED) or gaps.get(_Gap.REQUIRED):
         reason = f"`{lacking}` would get no value"
     else:
@@ -155,6 +166,16 @@ def why_misread(data: bytes, reasons: Sequence[tuple[Part, str]]) -> str:
     return min(distances, default=(0, ""))[1]
 
 
+def why_undecodable(writer: Part, reader: Part) -> str:
+    """Return which field of a writer's outline the reader would fail to decode, or "".
+
+    That is a field with another type, or a field that a closed object lacks. A further member of a union or an enum
+    does not count, because the reader may never get such a value.
+    """
+    labels = (label for gap, _, label in _gaps(writer, reader, "", writer.name) if gap is _Gap.UNDECODABLE)
+    return next((f"`{label}` would not decode" for label in labels), "")
+
+
 def outline_of(node: shapes.Type, name: str) -> Part:
     """Return the outline of any type. `name` is the value's name for people."""
     return Part(name, _alternatives(node, is_outline=True))
@@ -181,7 +202,9 @@ def layout_of(node: shapes.Type, *, is_outline: bool = False) -> Layout:
                 parts.append(Part(EXTRA_KEY, alternatives(node.extra), _OPTIONAL if is_outline else ()))
         tag, field = getattr(node, "tag", None), getattr(node, "tag_field", None) or ""
         # The signatures of calls are hashes of layouts, in which a call's tag has msgspec's default name.
-        return Layout(form, name, False, tuple(parts), tag, "type" if field == TAG_FIELD else field)
+        layout = Layout(form, name, False, tuple(parts), tag, "type" if field == TAG_FIELD else field)
+        is_closed = isinstance(node, shapes.NamedTupleType) or getattr(node, "forbid_unknown_fields", False)
+        return msgspec.structs.replace(layout, rules=_CLOSED) if is_outline and is_closed else layout
     for kind, form in (
         (shapes.TupleType, Form.POSITIONAL),
         (shapes.CollectionType, Form.ITEMS),
@@ -283,12 +306,16 @@ class _Gap(Enum):
     OPTIONAL = auto()
     REQUIRED = auto()
     DROPPED = auto()
+    UNDECODABLE = auto()
     MOVED = auto()
     RETYPED = auto()
 
 
 def _gaps(writer: Part, reader: Part, path: str, label: str) -> Iterator[tuple[_Gap, str, str]]:
     """Yield the differences between two layouts, each with its path and the same place for people."""
+    values = [own for own in writer.alternatives if own.name != "NoneType"]
+    if values and not any(_may_decode(other, own) for own in values for other in reader.alternatives):
+        yield _Gap.UNDECODABLE, path, label
     for own in writer.alternatives if writer.alternatives != reader.alternatives else ():
         if (other := _counterpart(own, writer, reader)) is None:
             continue
@@ -314,6 +341,22 @@ def _gaps(writer: Part, reader: Part, path: str, label: str) -> Iterator[tuple[_
         for at, part in enumerate(own.parts):
             if at not in sources:
                 yield _Gap.SURPLUS, _path_of(own, at, path), _within(label, part, at)
+                if other.rules == _CLOSED:
+                    yield _Gap.UNDECODABLE, _path_of(own, at, path), _within(label, part, at)
+
+
+def _may_decode(reader: Layout, writer: Layout) -> bool:
+    """Return whether one type may decode the values of another. An outline lacks the values of enums and literals."""
+    if "Any" in (reader.name, writer.name):
+        return True
+    reads, writes = (Form.NAMED if each.form is Form.MODEL else each.form for each in (reader, writer))
+    if (reads, writes) in ((Form.ITEMS, Form.POSITIONAL), (Form.DICT, Form.NAMED)):
+        return not any(why_undecodable(part, reader.parts[-1]) for part in writer.parts if reader.parts)
+    if reads is not Form.VALUE or writes is not Form.VALUE:
+        return reads is writes
+    if reader.name in _READ_AS and writer.name in _READ_AS:
+        return reader.name in (writer.name, *_READ_AS[writer.name])
+    return reader.name != "NoneType"
 
 
 def _counterpart(own: Layout, writer: Part, reader: Part) -> Layout | None:

@@ -22,7 +22,15 @@ import msgspec
 
 from raftlog.core.ids import Micros
 from raftlog.machine.call_errors import NOT_IN_FORCE
-from raftlog.machine.call_layout import Layout, Part, UnknownPart, compare, compare_calls, ignored_fields
+from raftlog.machine.call_layout import (
+    Layout,
+    Part,
+    UnknownPart,
+    compare,
+    compare_calls,
+    ignored_fields,
+    why_undecodable,
+)
 from raftlog.machine.method import ADAPTED, Call, declaration_of, read_call_name, signature_in
 from raftlog.machine.result import Kind, Result, UnknownCallRefusal, refusal
 from raftlog.machine.typed_machine import Machine, machine_methods
@@ -111,7 +119,10 @@ class Adaptation:
             name, signature = str(layout.tag), signature_in(layout, accepted.outputs)
             is_equal = signature_in(layout) == method.signature_hash
             self.method.declaration = declaration_of(name, signature if is_equal else signature | ADAPTED)
-            if reason := why_outputs_differ(accepted.outputs, method, name, removed):
+            reason = why_outputs_differ(accepted.outputs, method, name, removed)
+            if accepted.outputs and not method.is_query:  # only a command's result is decoded after an effect
+                reason = reason or why_undecodable(accepted.outputs[0], method.outputs[0])
+            if reason:
                 self._problem = f"the caller would misread its result, where {reason}"
         elif alias := next((name for name in method.ids if name in accepted.methods), None):
             layout = msgspec.structs.replace(method.layout, tag=alias)

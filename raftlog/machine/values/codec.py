@@ -523,7 +523,8 @@ class _Record(Codec):
         self._written = self._fields
         self._omits_defaults = False
         if use.is_like_msgspec and isinstance(node, shapes.StructType):
-            self._omits_defaults = self._cls.__struct_config__.omit_defaults
+            struct: Any = self._cls
+            self._omits_defaults = struct.__struct_config__.omit_defaults
         elif use.is_like_msgspec and isinstance(node, shapes.DataclassType):
             self._written = [self._by_name[name] for name in field_names(self._cls)]
             if hasattr(self._cls, "__attrs_attrs__") and not self._cls.__dictoffset__:

@@ -131,9 +131,8 @@ def extend_output(node: shapes.Type, value: Any, data: Any, config: _Config) -> 
     if not isinstance(data, dict | list) or not has_node(node := unwrapped(node), OBJECT_TYPES):
         return
     if isinstance(node, shapes.UnionType):
-        union = UnionCodec(node, RESULTS)
         with suppress(TypeError):  # pydantic validates no assignment
-            extend_output(node.types[union.alternatives.index(union.choose(value))], value, data, config)
+            extend_output(_member_of(node, value), value, data, config)
     elif models.is_root_model(classes_of(node)[0]):
         extend_output(next(children(node)), value.root, data, config)
     elif isinstance(node, OBJECT_TYPES) and isinstance(data, dict):
@@ -149,6 +148,13 @@ def extend_output(node: shapes.Type, value: Any, data: Any, config: _Config) -> 
     elif isinstance(value, list | tuple | set | frozenset) and isinstance(data, list):
         for part, item, written in zip(cycle(children(node)), value, data):
             extend_output(part, item, written, config)
+
+
+def _member_of(node: shapes.UnionType, value: Any) -> shapes.Type:
+    if len(members := [each for each in node.types if isinstance(value, classes_of(each))]) == 1:
+        return members[0]
+    union = UnionCodec(node, RESULTS)
+    return node.types[union.alternatives.index(union.choose(value))]
 
 
 def _config_within(node: ObjectType, outer: _Config) -> _Config:

@@ -43,7 +43,7 @@ class RenamedFrom:
     def __init__(self, first: str, /, *later: str, in_json: bool = True) -> None:
         self.names = (first, *later)
         self.in_json = in_json
-        if not all(isinstance(name, str) and name for name in self.names):
+        if not all(type(name) is str and name for name in self.names):
             raise TypeError(
                 "RenamedFrom takes the former names as strings. To change a type, write a migration "
                 "(`raftlog docs class-upgrades`)"

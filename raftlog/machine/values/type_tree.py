@@ -211,7 +211,12 @@ def _apply_renames(node: shapes.Type) -> shapes.Type:
         if (rename := renames.get(field.name)) is None or isinstance(field, RenamedField):
             return field
         return RenamedField(
-            **msgspec.structs.asdict(field) | {"encode_name": rename.names[0]},
+            field.name,
+            rename.names[0],
+            field.type,
+            field.required,
+            field.default,
+            field.default_factory,
             json_name=field.encode_name,
             former_json_names=rename.json_names,
         )

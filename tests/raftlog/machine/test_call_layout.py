@@ -19,6 +19,7 @@ from raftlog.machine.call_layout import (
     ignored_fields,
     outline_of,
     paths_in,
+    why_undecodable,
 )
 from raftlog.machine.method import Call
 from raftlog.machine.values.type_tree import type_tree
@@ -213,3 +214,28 @@ def test_the_bytes_of_layouts_and_signatures_stay() -> None:
     )
     assert (call.signature_hash, call.full_signature) == (979722934, 372275092)
     assert call_of(int).full_signature == call_of(int).signature_hash
+
+
+class _Pair(NamedTuple):
+    first: int
+    second: int = 0
+
+
+class _Single(NamedTuple):
+    first: int
+
+
+@pytest.mark.parametrize(
+    "writer, reader, reason",
+    [
+        (list[float], list[int], "`result` would not decode"),
+        (_Pair, list[str], "`result` would not decode"),
+        (list[int], _Pair, "`result` would not decode"),
+        (_Pair, _Single, "`result.second` would not decode"),
+        (_Single, _Pair, ""),
+        (_Pair, list[float], ""),
+        (int | str | None, int, ""),
+    ],
+)
+def test_a_result_that_the_caller_cannot_decode_is_found(writer, reader, reason: str) -> None:
+    assert why_undecodable(*(outline_of(type_tree(kind), "result") for kind in (writer, reader))) == reason

@@ -89,7 +89,7 @@ class Nested(pydantic.BaseModel):
 
 
 @pytest.mark.parametrize(
-    ("kind", "problem"),
+    "kind, problem",
     [
         (Swapped, "'b' already names b"),
         (SameFormer, "'price' already names a"),

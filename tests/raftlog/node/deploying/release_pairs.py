@@ -167,8 +167,8 @@ class Release:
 
     def content(self, value: Any, kind: Type | None = None) -> Any:
         match kind := kind or self.top:
-            case str():
-                return value
+            case str():  # a decimal is encoded as its text, and equals a float
+                return Decimal(value) if isinstance(value, str) and value[0].isdigit() else value
             case Box():
                 items = value.values() if kind.kind == "dict" else value
                 return [self.content(item, kind.item) for item in items]

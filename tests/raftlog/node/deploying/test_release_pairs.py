@@ -9,6 +9,7 @@ import pytest
 
 from raftlog import AnswerGone, CallFailed, SubscriptionRefused, encode_call
 from raftlog.core.ids import META_GROUP
+from raftlog.core.versions import LEVEL
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.code.stored_names import stored_names
 from raftlog.machine.json_calls import read_arguments, result_form
@@ -47,7 +48,7 @@ class Crossings:
 
     @property
     def _applier(self) -> Applier:
-        return leader_of(self._world).node.replica(META_GROUP).applier
+        return _applier_of(leader_of(self._world))
 
     async def cross(self, successor: Release) -> bool:
         """Deploy a release amid timers and unhandled events. Return whether it has taken over."""
@@ -119,17 +120,17 @@ class Crossings:
                     event = await anext(events)
                     content = release.content(getattr(event, release.places["event"]))
                     assert content == release.known_part(self._emitted[event.key]), "subscriber"
-        except SubscriptionRefused as error:
+        except (SubscriptionRefused, msgspec.ValidationError) as error:
             self.rejections.append(error)
 
     async def _call(self, client, method, *arguments):
         calls = self._state.calls
         try:
             return await client.call(method, *arguments)
-        except (CallFailed, AnswerGone) as error:
+        except (CallFailed, AnswerGone, msgspec.ValidationError) as error:
             self.rejections.append(error)
-            assert self._state.calls == calls, error
-            return _REJECTED
+        assert self._state.calls == calls, self.rejections[-1]
+        return _REJECTED
 
     async def _error(self, release: Release, key: int):
         try:
@@ -142,7 +143,7 @@ class Crossings:
         try:
             async with self._client.watch(release.machine.get, key) as watch:
                 return await anext(watch)
-        except CallFailed as error:
+        except (CallFailed, msgspec.ValidationError) as error:
             self.rejections.append(error)
             return _REJECTED
 
@@ -154,11 +155,16 @@ class Crossings:
 _REJECTED = object()
 
 
+def _applier_of(host) -> Applier:
+    return host.node.replica(META_GROUP).applier
+
+
 def deploy_and_go_back(old: Release, new: Release, seed: int) -> list[Exception]:
     """Check all crossings, and return the rejections."""
 
     async def scenario(world) -> list[Exception]:
         await until(lambda: all(deployer_of(host).deployment for host in world.hosts), 30)
+        await until(lambda: all(_applier_of(host).versions.level == LEVEL for host in world.hosts), 30)
         async with client_of(world, "caller", deadline=3) as client:
             crossings = Crossings(world, client, old, new, seed)
             if await crossings.cross(new):
