@@ -59,6 +59,8 @@ class TypeSchema(msgspec.Struct, frozen=True, omit_defaults=True):
     """The names of an enum's members, by value."""
     by_position: bool = False
     """Whether the object is encoded as an array, without field names."""
+    is_dict: bool = False
+    """Whether the object is a `TypedDict`."""
 
 
 class MethodSchema(msgspec.Struct, frozen=True):
@@ -179,6 +181,7 @@ def _type_schema(node: types.Type) -> TypeSchema:
                 {field.encode_name: _type_schema(field.type) for field in fields},
                 {field.encode_name: _default_text(field) for field in fields if _has_default(field)},
                 by_position=isinstance(node, types.NamedTupleType) or getattr(node, "array_like", False),
+                is_dict=isinstance(node, types.TypedDictType),
             )
         case TextType(cls=cls):
             return TypeSchema(cls.__name__)
