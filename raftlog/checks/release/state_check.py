@@ -113,6 +113,8 @@ def _finding_of(change: Change, approved: Approved) -> Finding:
     if loss <= approved:
         return Finding(Severity.DROPPED, f"{text} (approved)", loss=loss)
     remedy = WAYS_OUT.get(change.kind, "keep what the stored values need in the class")
+    if change.annotation:
+        remedy = f"to declare a rename, write `{change.annotation}`; {remedy}"
     return Finding(Severity.OBSTACLE, text, f"{remedy}; or approve the loss", loss=loss)
 
 
