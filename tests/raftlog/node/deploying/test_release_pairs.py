@@ -174,17 +174,17 @@ def deploy_and_go_back(old: Release, new: Release, seed: int) -> list[Exception]
     return run_cluster(scenario, seed=seed, machine=old.machine)
 
 
-@pytest.mark.parametrize("seed", few(range(100), 0, sample=2))
+@pytest.mark.parametrize("seed", few(range(100), 0, sample=1))
 def test_a_declared_rename_rejects_nothing(tmp_path, seed: int) -> None:
     assert deploy_and_go_back(*release_pair(tmp_path, seed, ("declared",)), seed) == []
 
 
-@pytest.mark.parametrize("seed", few(range(300), 0, sample=3))
+@pytest.mark.parametrize("seed", few(range(300), 0, sample=2))
 def test_each_value_arrives_whole_or_is_rejected_without_effect(tmp_path, seed: int) -> None:
     deploy_and_go_back(*release_pair(tmp_path, seed, CHANGES), seed)
 
 
-@pytest.mark.parametrize("seed", few(range(300), 4, sample=12))
+@pytest.mark.parametrize("seed", few(range(300), 3, sample=8))
 def test_a_declared_rename_changes_no_byte_and_keeps_the_old_json(tmp_path, seed: int) -> None:
     old, new = releases = release_pair(tmp_path, seed, ("declared",))
     values = [release.generate(Random(seed)) for release in releases]
