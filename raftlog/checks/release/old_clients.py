@@ -31,7 +31,10 @@ from raftlog.util.worker.calls import Call, Response, dispatch, request_types
 
 _CALLS: Final = 40
 """The number of calls that are generated of each method."""
-_REMEDY: Final = "upgrade those clients together with the nodes, or keep the old form"
+_REMEDY: Final = (
+    "upgrade those clients first if a result or error only loses a field, and otherwise together with the nodes; "
+    "or keep the old form"
+)
 
 
 def check_old_clients(
