@@ -30,8 +30,8 @@ def releases(
 ) -> int:
     """Release a Django application on real nodes, each time in a new environment, under checked load.
 
-    A release changes code, a library, a data file, a setting, a stored field or the client. The run fails if an
-    acknowledged result changes, or if a release with clean stops needs a manual step. See `raftlog docs rehearsal`.
+    A release changes code, a library, a data file, a setting, a stored field, a name or the client. The run fails if
+    an acknowledged result changes, or if a release with clean stops needs a manual step. See `raftlog docs rehearsal`.
     """
     if find_spec("django") is None:
         raise click.ClickException("the application needs Django: run `pip install django`")

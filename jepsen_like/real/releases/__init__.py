@@ -2,8 +2,8 @@
 
 - `plan`: the seeded releases, how each goes out, and when nodes are killed.
 - `environment`: builds a release's wheels and virtual environment from the templates in `application/`.
-- `hosts`: the nodes and the client as processes, each in an environment of its own.
+- `hosts`: the nodes and the clients as processes, each in an environment of its own.
 - `rollout`: the operator, who follows the manual and the messages of `raftlog status`.
-- `model`: checks what the client saw against what the cluster stores.
+- `model`: checks what the clients saw against what the cluster stores.
 - `run`: one rehearsal from start to report.
 """

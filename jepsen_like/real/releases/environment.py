@@ -7,6 +7,7 @@ interpreter's environment, through a `.pth` file. Django's settings are in a mod
 import base64
 import hashlib
 import os
+import re
 import site
 import sysconfig
 import venv
@@ -14,9 +15,12 @@ import zipfile
 from collections.abc import Mapping
 from importlib.resources import files
 from pathlib import Path
+from typing import cast, get_args
 
 import raftlog
-from jepsen_like.real.releases.plan import Release
+from jepsen_like.real.releases.plan import Place, Release
+
+_PLACE = re.compile(rf"\$(?P<place>{'|'.join(get_args(Place))})\b(?:: (?P<type>[^=\n]*[\w\]]))?")
 
 
 def install(release: Release, directory: Path) -> None:
@@ -71,7 +75,19 @@ def inherited_variables() -> dict[str, str]:
 
 
 def _render(template: str, release: Release) -> str:
-    """Fill in a template. A line with `$mark` or `$option` is repeated for each of the release's marks or options."""
+    """Fill in a template.
+
+    A line with `$mark` or `$option` is repeated for each of the release's marks or options. A place, such as `$row`,
+    becomes its present name, and an annotation that follows a place declares the former names.
+    """
+
+    def name_place(match: re.Match[str]) -> str:
+        *former, name = release.names(cast(Place, match["place"]))
+        if not match["type"]:
+            return name
+        rename = f"RenamedFrom({', '.join(map(repr, former))})"
+        return f"{name}: Annotated[{match['type']}, {rename}]" if former else f"{name}: {match['type']}"
+
     lines, folder = [], "Path(__file__).parent" if release.packages_data else "Path()"
     for line in (files(__package__) / "application" / template).read_text().splitlines(keepends=True):
         if "$mark" in line:
@@ -80,7 +96,7 @@ def _render(template: str, release: Release) -> str:
             lines += [line.replace("$option", str(option)) for option in release.options]
         else:
             lines.append(line.replace("$code", str(release.code)).replace("$folder", folder))
-    return "".join(lines)
+    return _PLACE.sub(name_place, "".join(lines))
 
 
 def _write_wheel(directory: Path, name: str, version: str, sources: Mapping[str, str]) -> Path:

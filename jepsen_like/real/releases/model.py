@@ -36,12 +36,16 @@ class Call(msgspec.Struct, frozen=True, kw_only=True):
     kind: Literal["place", "credit"]
     amount: int
     options: dict[str, int]
+    code: int
+    """The code of the client's release."""
     is_patient: bool
     """Whether the call uses nothing new, and has a deadline that outlasts any release."""
     began: float
     ended: float = math.inf
-    outcome: Literal["pending", "ok", "failed", "unknown"] = "pending"
+    outcome: Literal["pending", "ok", "declined", "failed", "unknown"] = "pending"
     error: str = ""
+    declined: int = 0
+    """The amount that the client has read in the application's error."""
     seen: tuple[Entry, ...] = ()
     """The entries that the call has returned, or that the client has read right after it."""
 
@@ -83,7 +87,7 @@ class Model:
 
     def allow_helper(self, old: Release, new: Release, now: float) -> None:
         """Note that the old code may run commands in the new environment, if no node had applied those before."""
-        self.allow(msgspec.structs.replace(new, code=old.code, marks=old.marks), now)
+        self.allow(msgspec.structs.replace(new, code=old.code, marks=old.marks, renames=old.renames), now)
 
     def complete(self, release: Release, now: float) -> None:
         """Note that no other release may be in force any more."""
@@ -105,6 +109,7 @@ class Model:
             *self._check_seen(statement.account, entries),
             *self._check_tariffs(entries, calls),
             *self._check_totals(statement, entries, release),
+            *self._check_json_names(statement, release),
         ]
         self._lengths[statement.account] = len(entries)
         for entry in entries:
@@ -122,6 +127,18 @@ class Model:
             if row["kind"] == "place" and (kind, row["id"]) not in booked
         ]
 
+    def count_crossings(self, statement: Statement) -> Counter[str]:
+        """Count an account's calls, timers and events that one side of a rename has written, and the other has read."""
+        renames = {period.release.code: period.release.renames for period in self._periods}
+        calls, crossings = self._calls.get(statement.account, {}), Counter[str]()
+        orders = {row["id"]: row["tariff"][0] for row in statement.rows if row["kind"] == "place"}
+        for row in statement.rows:
+            kind = {"timer": "timers", "handler": "events"}.get(row["kind"], "calls")
+            writer = calls[row["id"]].code if kind == "calls" else orders[row["id"]]
+            # The nodes never get the release of a client whose canary is reverted in time.
+            crossings[kind] += renames.get(writer) not in (None, renames[row["tariff"][0]])
+        return crossings
+
     def _note_seen(self, account: str, entry: Entry) -> None:
         versions = self._seen.setdefault(account, {}).setdefault(entry.position, [])
         if entry not in versions:
@@ -129,24 +146,28 @@ class Model:
 
     @staticmethod
     def _check_calls(entries: Sequence[Entry], calls: Mapping[str, Call], requested: float) -> Iterator[str]:
-        booked: set[tuple[str, str]] = set()
+        booked: dict[tuple[str, str], Entry] = {}
         for entry in entries:
             call = calls.get(entry.id)
             if (entry.kind, entry.id) in booked:
                 yield f"booked twice: {entry}"
             elif entry.kind in ("timer", "handler"):
-                if ("place", entry.id) not in booked:
+                if (order := booked.get(("place", entry.id))) is None:
                     yield f"booked without its order: {entry}"
+                elif entry.amount != order.amount:
+                    yield f"the order has passed on {order.amount}, but the cluster stores {entry}"
             elif call is None:
                 yield f"nobody has sent {entry}"
-            elif call.outcome == "failed":
-                yield f"a call failed with {call.error}, but was applied: {entry}"
+            elif call.outcome in ("failed", "declined"):
+                yield f"a call failed with {call.error or 'Declined'}, but was applied: {entry}"
             elif (entry.kind, entry.amount, entry.options) != (call.kind, call.amount, call.options):
                 yield f"the caller sent {call.amount} with {call.options}, but the cluster stores {entry}"
-            booked.add((entry.kind, entry.id))
+            booked[entry.kind, entry.id] = entry
         for call in calls.values():
             if call.outcome == "ok" and call.ended < requested and (call.kind, call.id) not in booked:
                 yield f"an acknowledged call is lost: {call}"
+            elif call.outcome == "declined" and call.declined != call.amount:
+                yield f"an error has another amount than its call: {call}"
 
     def _check_seen(self, account: str, entries: Sequence[Entry]) -> Iterator[str]:
         seen = self._seen.get(account, {})
@@ -178,13 +199,21 @@ class Model:
     ) -> Iterator[str]:
         """Check the dict against the table, and the stored fields that have come and gone."""
         marks_of = {period.release.tariff: period.release.marks for period in self._periods}
-        totals = Counter(
-            {"entries": len(entries), "balance": 0, **{f"mark_{mark}": 0 for mark in release.marks}}
-        )
+        totals = Counter({"entries": len(entries), **{f"mark_{mark}": 0 for mark in release.marks}})
+        balance = sum(entry.amount * sum(entry.tariff) for entry in entries)
+        totals.update(dict.fromkeys(release.names("value"), balance))
         for entry, row in zip(entries, statement.rows, strict=True):
             marks = {f"mark_{mark}": int(mark in marks_of.get(entry.tariff, ())) for mark in release.marks}
             if marks != {name: value for name, value in row.items() if name.startswith("mark_")}:
                 yield f"the stored fields should be {marks}: {row}"
-            totals.update(marks, balance=entry.amount * sum(entry.tariff))
+            totals.update(marks)
         if dict(totals) != statement.totals:
             yield f"the entries add up to {dict(totals)}, but the account has {statement.totals}"
+
+    @staticmethod
+    def _check_json_names(statement: Statement, release: Release) -> Iterator[str]:
+        """Check that JSON clients of every release so far find the amount of each entry."""
+        names = release.names("row")
+        for row in statement.rows:
+            if any(row.get(name) != row["amount"] for name in names):
+                yield f"the amount should be in each of {names}: {row}"

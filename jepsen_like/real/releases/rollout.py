@@ -18,7 +18,7 @@ from jepsen_like.real.rehearsal.program import TIME_LIMIT
 from jepsen_like.real.rehearsal.report import Violation
 from jepsen_like.real.releases import environment
 from jepsen_like.real.releases.hosts import Host, NodeHost
-from jepsen_like.real.releases.plan import Kill, Method, Moment, Release, Step
+from jepsen_like.real.releases.plan import Kill, Method, Moment, Release, Step, removes_field
 from raftlog.admin import Operator
 from raftlog.admin.redundancy import NoSuchNode, Redundancy
 from raftlog.admin.status import NodeStatuses, cluster_problem, cluster_statuses, cluster_warnings
@@ -28,6 +28,7 @@ _POLLS_PER_STATUS = 5
 _LOG_POLL_SECONDS = 0.01
 _PREPARED = re.compile(rb"its new code can take over the state|event=serving")
 _GO_BACK = re.compile(r"start ([\w, ]+) with the previous release")
+_CLIENTS_FIRST = "upgrade those clients first"
 _DROPPED = re.compile(r"the new code drops .*`raftlog dismiss` ends this notice")
 _UNVERIFIED = re.compile(r"check your data.*`raftlog dismiss` ends this notice")
 
@@ -56,7 +57,7 @@ class Rollout:
         self.hosts = [NodeHost(f"n{number + 1}", directory) for number in range(nodes)]
         self._spare = NodeHost("n2", directory) if nodes == 1 else None
         """The host to which a single node moves. One of three nodes is wiped in place instead."""
-        self.client = Host("client", directory)
+        self.clients = [Host("client-a", directory), Host("client-b", directory)]
         self._workstation = Host("workstation", directory)
         self.addresses = [host.address for host in self._node_hosts]
         self._previous = Release()
@@ -74,7 +75,7 @@ class Rollout:
 
     @property
     def all_hosts(self) -> list[Host]:
-        return [*self._node_hosts, self.client]
+        return [*self._node_hosts, *self.clients]
 
     async def form(self) -> None:
         """Start the cluster with the first release."""
@@ -100,7 +101,10 @@ class Rollout:
         self._moments.clear()
 
     async def check(self, release: Release) -> None:
-        """Run `raftlog check-release` in an environment that has only the release, and expect it to pass."""
+        """Run `raftlog check-release` in an environment that has only the release, and expect it to pass.
+
+        The command must warn that old clients will be rejected if results lose a field, and only then.
+        """
         self._workstation.install(release)
         addresses = [host.address for host in self.hosts]
         code, output = await self._workstation.run(
@@ -108,6 +112,11 @@ class Rollout:
         )
         if code:
             raise Violation(f"`raftlog check-release` exits with {code}: {output}")
+        if removes_field(self._previous, release):
+            if _CLIENTS_FIRST not in output:
+                raise Violation(f"`raftlog check-release` does not say {_CLIENTS_FIRST!r}: {output}")
+        elif "old clients" in output and "rejected" in output:
+            raise Violation(f"`raftlog check-release` expects old clients to be rejected: {output}")
         self._tally["checked releases"] += 1
 
     async def deploy(self, release: Release, method: Method, order: Sequence[int]) -> None:

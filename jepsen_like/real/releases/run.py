@@ -14,9 +14,9 @@ import msgspec
 
 from jepsen_like.real.rehearsal.program import TIME_LIMIT
 from jepsen_like.real.rehearsal.report import Violation
-from jepsen_like.real.releases.hosts import ACCOUNTS
+from jepsen_like.real.releases.hosts import ACCOUNTS, Host
 from jepsen_like.real.releases.model import Call, Model, Statement
-from jepsen_like.real.releases.plan import Release, Step, generate_steps
+from jepsen_like.real.releases.plan import Release, Step, generate_steps, removes_field
 from jepsen_like.real.releases.rollout import Rollout
 from jepsen_like.real.trial import Outcome
 from raftlog.admin import Operator
@@ -88,8 +88,10 @@ class _Cluster:
         self._model = Model()
         self._release = Release()
         """The release that is in force between two steps."""
-        self._clients = 0
-        self._journal = rollout.client.directory / "journal.jsonl"
+        self._clients: dict[Host, Release] = {}
+        """The clients that run."""
+        self._client_starts = 0
+        self._journal = rollout.clients[0].directory.parent / "journal.jsonl"
         self._journal.touch()
         self._journal_offset = 0
 
@@ -100,15 +102,12 @@ class _Cluster:
         try:
             self._model.allow(self._release, time.monotonic())
             await self._rollout.form()
-            await self._restart_client(self._release)
-            await self._wait_for_traffic()
+            await self._start_client(self._release)
             for step in steps:
                 began = time.monotonic()
                 doing = f"{cluster}, release {step.release.number}: {step}"
                 await self._release_once(step)
-                self._tally.update(
-                    ["releases", f"method {step.method}", *(f"change {c}" for c in step.changes)]
-                )
+                self._count(step)
                 done = f"{self._tally['releases']}/{self._options.count}"
                 progress(f"{done} {doing} ({time.monotonic() - began:.1f} s)")
             doing = f"{cluster}, last check"
@@ -125,15 +124,25 @@ class _Cluster:
             self._tally.update(f"calls {call.outcome}" for call in self._model.calls)
         return ""
 
+    def _count(self, step: Step) -> None:
+        self._tally.update(["releases", f"method {step.method}"])
+        if step.goes_back:
+            self._tally["undone renames"] += 1
+            return
+        self._tally.update(f"change {change}" for change in step.changes)
+        self._tally.update(
+            f"renamed {place}" for place, number in step.release.renames if number == step.release.number
+        )
+
     async def _release_once(self, step: Step) -> None:
         await self._rollout.check(step.release)
         self._rollout.begin(step)
-        if step.is_client_first:
-            await self._restart_client(step.release)
+        if step.clients == "first":
+            await self._use_client(step.release)
+        elif step.clients == "both":
+            await self._start_client(step.release)
         if step.method != "canary":
             await self._deploy(step.release, step)
-            if not step.is_client_first:
-                await self._restart_client(step.release)
         else:
             base = self._release
             if len(step.order) == 1:
@@ -142,10 +151,12 @@ class _Cluster:
                 # One node of three must not bring its release into force, so the model does not allow that release.
                 await self._rollout.deploy(step.release, "rolling", step.order[:1])
             await self._wait_for_traffic()
-            if step.is_client_first:
-                await self._restart_client(base)
+            # Going back removes any field that the canary has added to results, so the canary's client goes first.
+            if step.clients == "first" or removes_field(step.release, base):
+                await self._use_client(base)
             await self._deploy(base, step)
         await self._wait_for_traffic()
+        await self._use_client(self._release)
         await self._audit()
 
     async def _deploy(self, release: Release, step: Step) -> None:
@@ -157,39 +168,52 @@ class _Cluster:
         self._model.complete(release, time.monotonic())
         self._release = release
 
-    async def _restart_client(self, release: Release) -> None:
-        client = self._rollout.client
-        await client.stop()
+    async def _use_client(self, release: Release) -> None:
+        """Stop the clients of other releases, and start a client of this release unless one runs."""
+        for client in [client for client, own in self._clients.items() if own != release]:
+            await client.stop()
+            del self._clients[client]
+        if not self._clients:
+            await self._start_client(release)
+
+    async def _start_client(self, release: Release) -> None:
+        client = next(host for host in self._rollout.clients if host not in self._clients)
         client.install(release)
-        self._clients += 1
-        run = f"{self._options.seed}.{self._clients}"
+        self._clients[client] = release
+        self._client_starts += 1
+        run = f"{self._options.seed}.{self._client_starts}"
         client.arguments = ["-m", "django", "traffic", str(self._journal), run]
         client.arguments += [",".join(self._rollout.addresses), ",".join(ACCOUNTS)]
         await client.start()
         await self._wait_for_traffic()
 
     async def _wait_for_traffic(self) -> None:
-        """Wait until every account has acknowledged a new call, so that the model sees which release is in force."""
-        began, silent = time.monotonic(), set(ACCOUNTS)
+        """Wait for a new result from each client and account, so that the model sees which release is in force."""
+        began = time.monotonic()
+        silent = {(account, release.code) for account in ACCOUNTS for release in self._clients.values()}
 
         async def why_silent() -> str:
             calls = self._read_journal()
             silent.difference_update(
-                call.account for call in calls if call.outcome == "ok" and call.began > began
+                (call.account, call.code) for call in calls if call.outcome == "ok" and call.began > began
             )
-            return ", ".join(sorted(silent))
+            return ", ".join(f"{account} from the code {code}" for account, code in sorted(silent))
 
         await self._rollout.until("a call succeeds for each account", why_silent)
 
     async def _finish(self) -> None:
         """Stop the load, and check that every timer and every event gets its turn."""
+        statements: list[Statement] = []
 
         async def why_unfinished() -> str:
-            statements = await self._audit()
+            statements[:] = await self._audit()
             return "; ".join([text for each in statements for text in Model.outstanding(each)][:_MAX_FAULTS])
 
-        await self._rollout.client.stop()
+        await asyncio.gather(*(client.stop() for client in self._clients))
         await self._rollout.until("the timers and the handler have finished", why_unfinished)
+        for statement in statements:
+            for kind, times in self._model.count_crossings(statement).items():
+                self._tally[f"{kind} across a rename"] += times
         await asyncio.gather(*(host.stop() for host in self._rollout.hosts))
 
     async def _audit(self) -> list[Statement]:

@@ -13,16 +13,17 @@ from jepsen_like.real.releases.model import Call, Entry, Model, Statement
 from jepsen_like.real.releases.plan import Release
 
 OLD = Release()
-NEW = Release(number=2, code=2, library=2, marks=(1, 2), options=(2,))
+NEW = Release(number=2, code=2, library=2, marks=(1, 2), options=(2,), renames=(("row", 2), ("value", 2)))
 
 
 def row(kind: str, id: str, release: Release, options: dict[str, int] | None = None) -> dict[str, Any]:
     marks = {"mark_1": 1, "mark_2": int(release is NEW)}
-    return {"kind": kind, "id": id, "amount": 5, "options": options or {}, "tariff": release.tariff, **marks}
+    amounts = {"amount": 5, "amount_2": 5}
+    return {"kind": kind, "id": id, **amounts, "options": options or {}, "tariff": release.tariff, **marks}
 
 
 def call(kind: str, id: str, began: float, **more: Any) -> Call:
-    fields = {"options": {}, "outcome": "ok", "ended": began + 1} | more
+    fields = {"options": {}, "code": OLD.code, "outcome": "ok", "ended": began + 1} | more
     return Call(account="ada", id=id, kind=kind, amount=5, is_patient=True, began=began, **fields)
 
 
@@ -40,6 +41,7 @@ class History:
         ]
     )
     totals: dict[str, int] = field(default_factory=dict)
+    declined: int = 5
 
     def model(self) -> Model:
         model = Model()
@@ -53,14 +55,17 @@ class History:
             call("credit", "c", 14, outcome="failed"),
             call("credit", "d", 16, outcome="unknown"),
             call("credit", "e", 22, options={"parameter_2": 5}),
+            call("credit", "f", 24, outcome="declined", declined=self.declined),
         ):
             model.record(each)
         return model
 
     def statement(self, requested: float = 30) -> Statement:
+        balance = sum(each["amount"] * sum(each["tariff"]) for each in self.rows)
         totals = {
             "entries": len(self.rows),
-            "balance": sum(each["amount"] * sum(each["tariff"]) for each in self.rows),
+            "balance": balance,
+            "balance_2": balance,
             **{name: sum(each[name] for each in self.rows) for name in ("mark_1", "mark_2")},
         }
         rows = [{"position": position, **each} for position, each in enumerate(self.rows)]
@@ -101,6 +106,14 @@ def test_a_call_may_be_missing_from_a_statement_that_was_requested_before_the_ca
         (lambda h: (h.rows[0].update(mark_1=0), h.totals.update(mark_1=5)), "the stored fields should be"),
         (lambda h: h.totals.update(balance=0), "the entries add up to"),
         (lambda h: h.totals.update(mark_1=0), "the entries add up to"),
+        (lambda h: h.rows.append(row("credit", "f", NEW)), "but was applied"),
+        # A renamed value has become its default.
+        (lambda h: h.rows[0].update(amount=0, amount_2=0), "the caller sent"),
+        (lambda h: h.rows[2].update(amount=0, amount_2=0), "the order has passed on 5"),
+        (lambda h: h.rows[3].update(amount=0, amount_2=0), "the order has passed on 5"),
+        (lambda h: h.rows[0].update(amount_2=0), "the amount should be in each"),
+        (lambda h: h.totals.update(balance_2=0), "the entries add up to"),
+        (lambda h: setattr(h, "declined", 0), "an error has another amount"),
     ],
     ids=count(),
 )
@@ -129,6 +142,12 @@ def test_a_canary_that_was_never_allowed_must_not_take_effect() -> None:
     history = History()
     history.rows[4].update(tariff=replace(NEW, data=3).tariff)
     assert "no release with this tariff" in history.model().check(history.statement(), NEW)[0]
+
+
+def test_only_what_another_release_has_read_counts_as_a_crossing() -> None:
+    history = History()
+    history.rows[3] = row("handler", "b", OLD)
+    assert history.model().count_crossings(history.statement()) == {"calls": 1, "timers": 1, "events": 0}
 
 
 def test_a_missing_timer_and_a_missing_event_are_outstanding() -> None:
