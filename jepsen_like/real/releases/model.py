@@ -44,6 +44,7 @@ class Call(msgspec.Struct, frozen=True, kw_only=True):
     ended: float = math.inf
     outcome: Literal["pending", "ok", "declined", "failed", "unknown"] = "pending"
     error: str = ""
+    """Why the call has failed or is unknown, or why the read that followed the call has failed."""
     declined: int = 0
     """The amount that the client has read in the application's error."""
     seen: tuple[Entry, ...] = ()

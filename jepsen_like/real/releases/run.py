@@ -224,7 +224,7 @@ class _Cluster:
             faults += [
                 f"a call that uses nothing new did not succeed: {call}"
                 for call in self._model.calls
-                if call.is_patient and call.outcome in ("failed", "unknown")
+                if call.is_patient and call.error
             ]
         for host in self._rollout.all_hosts:
             if (
