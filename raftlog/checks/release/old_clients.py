@@ -56,6 +56,7 @@ def check_old_clients(
             Severity.CLIENTS,
             f"old clients may be rejected for a changed result{''.join(f', or for {name}' for name in changed)}. "
             f"The old class cannot tell more: {error}",
+            _REMEDY,
         )
         return
     for name, reason in rejections.items():
