@@ -29,6 +29,7 @@ _LOG_POLL_SECONDS = 0.01
 _PREPARED = re.compile(rb"its new code can take over the state|event=serving")
 _GO_BACK = re.compile(r"start ([\w, ]+) with the previous release")
 _CLIENTS_FIRST = "upgrade those clients first"
+_REJECTS_CLIENTS = re.compile(r"old clients' calls of \w+ are rejected")
 _DROPPED = re.compile(r"the new code drops .*`raftlog dismiss` ends this notice")
 _UNVERIFIED = re.compile(r"check your data.*`raftlog dismiss` ends this notice")
 
@@ -103,7 +104,8 @@ class Rollout:
     async def check(self, release: Release) -> None:
         """Run `raftlog check-release` in an environment that has only the release, and expect it to pass.
 
-        The command must warn that old clients will be rejected if results lose a field, and only then.
+        The command must put the clients first if results lose a field, and otherwise predict no rejected call. It may
+        say that it cannot tell, because the old class does not import without its data file.
         """
         self._workstation.install(release)
         addresses = [host.address for host in self.hosts]
@@ -115,7 +117,7 @@ class Rollout:
         if removes_field(self._previous, release):
             if _CLIENTS_FIRST not in output:
                 raise Violation(f"`raftlog check-release` does not say {_CLIENTS_FIRST!r}: {output}")
-        elif "old clients" in output and "rejected" in output:
+        elif _REJECTS_CLIENTS.search(output):
             raise Violation(f"`raftlog check-release` expects old clients to be rejected: {output}")
         self._tally["checked releases"] += 1
 
