@@ -104,8 +104,8 @@ class Rollout:
     async def check(self, release: Release) -> None:
         """Run `raftlog check-release` in an environment that has only the release, and expect it to pass.
 
-        The command must put the clients first if results lose a field, and otherwise predict no rejected call. It may
-        say that it cannot tell, because the old class does not import without its data file.
+        The command must warn of old clients if results lose a field, or if going back withdraws an option. Otherwise
+        it must predict no rejected call, but may be unsure: the old class does not import without its data file.
         """
         self._workstation.install(release)
         addresses = [host.address for host in self.hosts]
@@ -114,10 +114,11 @@ class Rollout:
         )
         if code:
             raise Violation(f"`raftlog check-release` exits with {code}: {output}")
-        if removes_field(self._previous, release):
-            if _CLIENTS_FIRST not in output:
-                raise Violation(f"`raftlog check-release` does not say {_CLIENTS_FIRST!r}: {output}")
-        elif _REJECTS_CLIENTS.search(output):
+        loses_field = removes_field(self._previous, release)
+        loses_option = not set(self._previous.options) <= set(release.options)
+        if (loses_field or loses_option) and _CLIENTS_FIRST not in output:
+            raise Violation(f"`raftlog check-release` does not warn of old clients: {output}")
+        if not (loses_field or loses_option) and _REJECTS_CLIENTS.search(output):
             raise Violation(f"`raftlog check-release` expects old clients to be rejected: {output}")
         self._tally["checked releases"] += 1
 
