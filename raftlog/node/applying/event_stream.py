@@ -21,8 +21,8 @@ BATCH_BYTES = 256 << 10
 """The bytes of events that are written together. Unwritten events are safe: replaying the log emits them again."""
 RECENT_BATCHES = 4
 """The number of batches kept in memory after they are written, for subscribers that keep up."""
-_SCARCE_SHARE = 4
-"""On a nearly full disk, the ring keeps one part in this many of its events."""
+_MIN_SHARE = 64
+"""Even on a nearly full disk, the ring keeps one part in this many of its events."""
 RING_SHARE = 32
 """A batch is at most the ring's size divided by this number, so that a small ring gets small batches."""
 DISK_RETRY_SECONDS = 10.0
@@ -495,9 +495,12 @@ class EventStream:
             size -= self._batches[0].size
             self._drop_oldest()
 
-    def save_space(self, is_scarce: bool) -> None:
-        """Keep fewer events on disk while the log and the snapshots need the space."""
-        self._ring.max_bytes = self._max_ring_bytes // (_SCARCE_SHARE if is_scarce else 1)
+    def save_space(self, spare_bytes: int | None) -> None:
+        """Limit the events on disk to half of the space that the log and the snapshots can spare, if that is known."""
+        limit = self._max_ring_bytes
+        self._ring.max_bytes = (
+            limit if spare_bytes is None else min(limit, max(limit // _MIN_SHARE, spare_bytes // 2))
+        )
 
     async def _clear_disk(self, problem: DiskError) -> None:
         """Handle a disk error: delete the events on disk, which may free space for the log, and retry after a delay."""

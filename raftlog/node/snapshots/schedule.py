@@ -799,7 +799,7 @@ class SnapshotSchedule:
             return
         self._budget, self._bytes_since_budget = budget, 0
         if self._events is not None:
-            self._events.save_space(budget is not None and budget.free < 2 * self._retention.event_bytes)
+            self._events.save_space(None if budget is None else budget.free - budget.needed)
         if budget is None:
             self._measure_pressure()
             return
