@@ -19,6 +19,7 @@ from typing import Final
 
 from raftlog.machine.code.sources import is_foreign, sources_of
 from raftlog.machine.errors import MachineError, sent_fields, subclasses_of
+from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.machine.values.nodes import classes_of, walk_type
@@ -61,7 +62,7 @@ def shared_modules(old: type[StateMachine], new: type[StateMachine]) -> list[str
 
 def shared_definitions(machine: type[StateMachine], modules: Collection[str]) -> list[str]:
     """Name the classes from some modules that make up the state, the calls or the events of a class."""
-    annotations = [*machine.emits, *(machine._state.saved_types.values() if machine._state else ())]
+    annotations = [*machine.emits, *traits_of(machine).attribute_types.values()]
     errors: set[type[MachineError]] = set()
     for method in machine_methods(machine).values() if issubclass(machine, Machine) else ():
         annotations += method.call.shapes[0], method.call.result_type
@@ -75,7 +76,7 @@ def shared_definitions(machine: type[StateMachine], modules: Collection[str]) ->
         for base in machine.__mro__
         if issubclass(base, Machine)
         and base.__module__ in modules
-        and (machine_methods(base) or (base._state and base._state.names))
+        and (machine_methods(base) or traits_of(base).attribute_types)
     )
     return sorted(f"{cls.__module__}.{cls.__qualname__}" for cls in found if cls.__module__ in modules)
 
