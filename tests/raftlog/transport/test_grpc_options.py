@@ -19,6 +19,7 @@ from raftlog.transport.grpc_options import open_channel, server_options
 from raftlog.transport.limits import TransportLimits
 from tests.support import ROOT
 from tests.support.processes import program_output
+from tests.support.seeds import sampled
 
 pytestmark = pytest.mark.real
 TIMEOUT = 15.0
@@ -131,7 +132,8 @@ asyncio.run(main())
 """
 
 
-async def test_a_call_ends_if_its_server_stops_while_the_channel_connects():
+@pytest.mark.parametrize("answers", sampled([300, 2000], [300]))
+async def test_a_call_ends_if_its_server_stops_while_the_channel_connects(answers):
     async def call_until(count):
         while outcomes["answered"] < count:
             async with open_channel(address, None, TransportLimits()) as channel, asyncio.timeout(5):
@@ -144,8 +146,8 @@ async def test_a_call_ends_if_its_server_stops_while_the_channel_connects():
     server = await asyncio.create_subprocess_exec(sys.executable, "-c", _RESTARTING_SERVER, address)
     try:
         async with asyncio.timeout(240):
-            await asyncio.gather(*(call_until(2000) for _ in range(4)))
+            await asyncio.gather(*(call_until(answers) for _ in range(4)))
     finally:
         server.kill()
         await server.wait()
-    assert outcomes["answered"] >= 2000
+    assert outcomes["answered"] >= answers

@@ -131,7 +131,7 @@ def attempt(entrance, client, sql):
     return ""
 
 
-@pytest.mark.parametrize("seed", few(range(600), 8, sample=100))
+@pytest.mark.parametrize("seed", few(range(600), 8, sample=30))
 def test_script(seed):
     random = Random(seed)
     schema = generate_schema(random)
