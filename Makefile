@@ -12,7 +12,7 @@ CODE := $(wildcard raftlog statemachines jepsen_like tests bench examples hatch_
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help venv run test test-spaced test-slow test-times test-lowest sim rehearse soak accept check fix bench docs site clean
+.PHONY: help venv run test test-spaced test-slow test-sample test-rest test-times test-lowest sim rehearse soak accept check fix bench docs site clean
 
 help: ## list these targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "make %-13s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
@@ -55,8 +55,16 @@ test-spaced: $(STAMP) ## `make test` in a copy of the checkout whose path has a 
 	@$(MAKE) -C "$(SPACED)" test PYTHON=../../$(RUN)
 
 # More workers than processors: tests of real nodes wait for elections now and then.
+SLOW := $(PYTEST) -p tests.tooling.samples -n $$(($(PROCESSORS) + 2)) --suite slow
+
 test-slow: $(STAMP) ## the tests that `make test` leaves out because they take long
-	@$(PYTEST) -n $$(($(PROCESSORS) + 2)) --suite slow --file-times="$(or $(FILE_TIMES),/dev/null)" $(ARGS)
+	@$(SLOW) --file-times=/dev/null $(ARGS)
+
+test-sample: $(STAMP) ## a fixed part of those, in a third of the time
+	@$(SLOW) --only sample --file-times="$(or $(FILE_TIMES),/dev/null)"
+
+test-rest: $(STAMP) ## their other part (DEADLINE, a Unix time, skips those that have not begun by then)
+	@$(SLOW) --only rest $(if $(DEADLINE),--deadline $(DEADLINE))
 
 test-times: $(STAMP) ## measure the tests, and choose those that `make test` runs
 	@$(PYTEST) -n $(PROCESSORS) --suite measure

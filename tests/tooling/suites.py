@@ -45,10 +45,10 @@ class Suite:
         return (self._is_quick and os.path.relpath(collection_path, config.rootpath) in self._listed) or None
 
     def pytest_collection_modifyitems(self, items):
-        _select(items, lambda item: self._belongs_to_quick(item) == self._is_quick)
+        select(items, lambda item: self._belongs_to_quick(item) == self._is_quick)
 
     def _belongs_to_quick(self, item):
-        name = _function_of(item.nodeid)
+        name = function_of(item.nodeid)
         is_listed = name in self._listed or _file_of(name) in self._listed
         return not is_listed and (name == FAILOVER or _is_unmarked(item))
 
@@ -61,7 +61,7 @@ class Measurement:
         self._began, self._shared = 0.0, {}
 
     def pytest_collection_modifyitems(self, items):
-        _select(items, _is_unmarked)
+        select(items, _is_unmarked)
 
     def pytest_runtest_logstart(self):
         self._began = _processor_seconds()
@@ -86,7 +86,7 @@ class Measurement:
 
     def pytest_runtest_logreport(self, report):
         if report.when == "teardown":
-            self._seconds[_function_of(report.nodeid)].append(report.processor_seconds)
+            self._seconds[function_of(report.nodeid)].append(report.processor_seconds)
 
     def pytest_sessionfinish(self, session, exitstatus):
         if exitstatus == pytest.ExitCode.OK and not hasattr(session.config, "workerinput"):
@@ -116,7 +116,7 @@ def not_quick(seconds, files):
     return sorted((files - needed) | {name for name in seconds.keys() - quick if _file_of(name) in needed})
 
 
-def _select(items, is_wanted):
+def select(items, is_wanted):
     if others := [item for item in items if not is_wanted(item)]:
         others[0].config.hook.pytest_deselected(items=others)
         items[:] = filter(is_wanted, items)
@@ -126,7 +126,7 @@ def _is_unmarked(item):
     return not any(map(item.get_closest_marker, _MARKS))
 
 
-def _function_of(nodeid):
+def function_of(nodeid):
     return nodeid.partition("[")[0]
 
 

@@ -36,10 +36,10 @@ def test_no_check_writes_to_the_sources() -> None:
     assert not any("--write" in arguments for arguments in commands.values())
 
 
-@pytest.mark.parametrize("failing, code", [("none", 0), ("check", 1), ("test-slow", 1)])
+@pytest.mark.parametrize("failing, code", [("none", 0), ("check", 1), ("test-sample", 1), ("test-rest", 1)])
 def test_ci_runs_every_part_and_fails_when_one_fails(tmp_path: pathlib.Path, failing: str, code: int) -> None:
     make = tmp_path / "make"
-    times = '[ "$1" = test-slow ] && echo times >"$FILE_TIMES"'
+    times = '[ "$1" = test-sample ] && echo times >"$FILE_TIMES"'
     make.write_text(
         f'#!/bin/sh\nshift 4\necho "ran $*"\n{times}\n[ "$1" != {failing} ]\n'
     )  # after the options
@@ -55,7 +55,7 @@ def test_ci_runs_every_part_and_fails_when_one_fails(tmp_path: pathlib.Path, fai
         check=False,
     )
     assert done.returncode == code
-    parts = ["check site", "test-slow test-lowest test-spaced", "rehearse sim"]
+    parts = ["check site", "test-sample test-lowest test-spaced", "rehearse sim", "test-rest"]
     ends = [f"make {part}: exit code {int(part.split()[0] == failing)}" for part in parts]
     lines = [line.partition(" after ")[0] for line in done.stdout.splitlines()]
     assert lines == [*(f"ran {part}" for part in parts), *ends, "times"]

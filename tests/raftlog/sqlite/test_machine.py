@@ -182,6 +182,7 @@ def test_scratch_files_last_as_long_as_their_views(tmp_path: Path) -> None:
     assert len(restored.machine.stock()) == 1200
     assert restored.machine.db.time == log.entries[399].log_time
     del applier, restored, view
+    gc.unfreeze()  # the first applier of a process is frozen when it installs the sandbox
     gc.collect()
     assert list(tmp_path.iterdir()) == []
 
