@@ -92,7 +92,9 @@ class Commit(Adoption):
                 )
                 if is_flat and key not in self.changes:
                     continue
-            waiting += form.parts(value)
+            parts = [*form.parts(value)]
+            if not _are_scalars(map(type, parts)):
+                waiting += parts
         return repeated
 
     def _is_stored(self, node: Any) -> bool:

@@ -21,6 +21,7 @@ from raftlog.machine.tracking.containers import (
 from raftlog.machine.tracking.heaps import track_heaps
 from raftlog.machine.tracking.trackers import (
     NO_ENCODING,
+    LeafTracker,
     Tracker,
     UncheckedTracker,
     Unstorable,
@@ -342,6 +343,8 @@ class ListTracker(ContainerTracker):
         if isinstance(item := self.item, UncheckedTracker) and item.adopters.keys().isdisjoint(
             map(type, value)
         ):
+            return value  # type: ignore[no-any-return]
+        if isinstance(item, LeafTracker) and item.takes_all(value):
             return value  # type: ignore[no-any-return]
         return adopt_items(repeat(item), value, adoption)
 

@@ -4,7 +4,7 @@ A tracker *adopts* a value: it returns what a restore would put in the value's p
 is copied, because the original may be a constant of a module, which a restored replica would not share.
 """
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Collection, Callable, Iterable, Mapping, Sequence
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, Flag
@@ -181,6 +181,15 @@ class LeafTracker(Tracker):
             if new.tzinfo is UTC or new.tzinfo is None:
                 return True
         return adoption is not None and super().is_plain_change(old, new, adoption)
+
+    def takes_all(self, values: Collection[Any]) -> bool:
+        """Return True if these values need no adoption, as far as that shows without a Python call for each."""
+        classes = set(map(type, values))
+        if classes == {int}:
+            return all(self.is_plain_change(ABSENT, end, None) for end in (min(values), max(values)))
+        if classes == {str}:
+            return self._takes_str and all(map(str.isascii, values))
+        return classes <= self._exact
 
     def adopt(self, value: Any, adoption: Adoption) -> Any:
         if self.is_plain_change(ABSENT, value, None):

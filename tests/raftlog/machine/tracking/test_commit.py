@@ -106,6 +106,12 @@ MISTYPED = [
     (date, lambda: date.min, assign(NAIVE), "Shop.value cannot hold"),
     (Literal["on"], lambda: "on", assign("off"), "cannot hold 'off'"),
     (Annotated[int, msgspec.Meta(ge=0)], int, assign(-1), "cannot hold -1"),
+    (list[int], list, assign([0, 2**64, 1]), "Shop.value[1] cannot hold"),
+    (list[int], list, assign([0, -(2**63) - 1, 1]), "Shop.value[1] cannot hold"),
+    (list[Annotated[int, msgspec.Meta(multiple_of=2)]], list, assign([0, 1, 2]), "Shop.value[1] cannot hold"),
+    (list[int], list, assign(["a"]), "Shop.value[0] cannot hold"),
+    (list[str], list, assign(["a", "\ud800"]), "Shop.value[1] cannot hold"),
+    (list[bytes], list, assign([b"a", 0.5]), "Shop.value[1] cannot hold"),
     (
         Annotated[list[int], msgspec.Meta(max_length=1)],
         lambda: [1],
