@@ -138,13 +138,13 @@ def test_the_other_process_keeps_nothing_from_an_earlier_log(processes: ExitStac
 @pytest.mark.slow
 def test_a_slow_command_is_named(processes: ExitStack) -> None:
     log = Log()
-    for amount in (10, 2_000_000, 20):
+    for amount in (10, 500_000, 20):
         log.entry(sessionless(encode_call(m.Laborious.add, amount)))
     audit, other = Audit(m.Laborious), processes.enter_context(ReplayProcess(m.Laborious))
     assert audit.run(log.entries) is None
     assert other.compare(log.entries, audit) is None
     defect = other.compare(log.entries, audit, slow=5_000)
-    assert defect.problem.startswith("Laborious.add(2000000) (entry 2, command 0) took "), defect
+    assert defect.problem.startswith("Laborious.add(500000) (entry 2, command 0) took "), defect
 
 
 @pytest.mark.parametrize("machine", UNDONE)
