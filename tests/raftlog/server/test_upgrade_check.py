@@ -651,7 +651,11 @@ async def test_each_further_machine_is_compared_with_its_own_log(shop: Edit, tmp
             await check(machine="shop")
 
     code = str(refused.value).split("--accept-code ")[1].split()[0]
-    async with member(data, accept_code=f"another,{code}") as server:
+    # That approves the code. The standby names the stored value that would change, which needs its own approval.
+    async with Server(options(data, accept_code=f"another,{code}")) as server:
+        await until(lambda: "a stored State.OPEN would turn into State.DRAFT" in str(server.status()))
+        approval = str(server.status()).split("--accept-code ")[1].split()[0]
+    async with member(data, accept_code=f"another,{code},{approval}") as server:
         await server.node.machines.remove("shop")
         await until(
             lambda: asyncio.to_thread(lambda: not (data / "code-2").exists()),
