@@ -4,7 +4,7 @@ A tracker *adopts* a value: it returns what a restore would put in the value's p
 is copied, because the original may be a constant of a module, which a restored replica would not share.
 """
 
-from collections.abc import Collection, Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, Flag
