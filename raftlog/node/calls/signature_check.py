@@ -130,7 +130,9 @@ class SignatureCheck:
         for command in commands if self._is_in_force() else ():
             if spent >= _SEARCHED_BYTES:
                 break
-            if command.machine == MACHINE and len(command.body) <= _MAX_SEARCHED_CALL:
+            # A standby forwards its callers' signatures as stamps, and such a call is rejected if it would lose a field.
+            is_undeclared = command.machine_version >> STAMP_SHIFT in (0, UNDECLARED)
+            if command.machine == MACHINE and is_undeclared and len(command.body) <= _MAX_SEARCHED_CALL:
                 spent += len(command.body)
                 for path in signatures_of(self._class).ignored_fields(command.body):
                     if path not in self._removed and path not in self._replaced:

@@ -379,11 +379,26 @@ def test_nodes_whose_defaults_differ_for_good_serve_all_callers() -> None:
     run(scenario)
 
 
-def test_a_field_that_a_caller_without_signatures_loses_is_reported_unless_it_was_removed() -> None:
-    def notices(world) -> list[str]:
-        conditions = (each for host in world.hosts for each in host.node.report.conditions())
-        return [each.sentence for each in conditions if each.name is Notice.FIELD_IGNORED]
+def notices(world) -> list[str]:
+    conditions = (each for host in world.hosts for each in host.node.report.conditions())
+    return [each.sentence for each in conditions if each.name is Notice.FIELD_IGNORED]
 
+
+def test_only_a_lost_field_is_reported_when_a_standby_forwards_the_call() -> None:
+    async def scenario(world) -> None:
+        standby = followers_of(world)[0]
+        await restart(world, New, standby)
+        await until(lambda: deployer_of(standby).standby)
+        async with client_of(world, "caller", [standby], follow=False) as client:
+            assert await client.call(New.pay, [NewPayment(1)]) == DEFAULTS[Old]
+            assert not notices(world)
+            await client.execute(msgspec.msgpack.encode(["pay", [{"id": 2, "trace": 5}]]))
+            assert ["'pay/1.trace'" in each for each in notices(world)] == [True]
+
+    run(scenario)
+
+
+def test_a_field_that_a_caller_without_signatures_loses_is_reported_unless_it_was_removed() -> None:
     async def pay(world, payment: dict[str, Any]) -> None:
         async with client_of(world, "caller") as client:
             assert (await client.execute(msgspec.msgpack.encode(["pay", [payment]]))).kind is Kind.OK
