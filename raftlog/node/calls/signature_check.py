@@ -130,7 +130,7 @@ class SignatureCheck:
         for command in commands if self._is_in_force() else ():
             if spent >= _SEARCHED_BYTES:
                 break
-            # A standby forwards its callers' signatures as stamps, and such a call is rejected if it would lose a field.
+            # A standby forwards declarations as stamps. A declared call is rejected if it would lose a field.
             is_undeclared = command.machine_version >> STAMP_SHIFT in (0, UNDECLARED)
             if command.machine == MACHINE and is_undeclared and len(command.body) <= _MAX_SEARCHED_CALL:
                 spent += len(command.body)
