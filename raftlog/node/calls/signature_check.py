@@ -161,8 +161,8 @@ class SignatureCheck:
 
         Nodes with the same logic may differ for good, as in a default from a settings module.
         """
-        logs_no_code = self._applier.gate.deployment is None and self._is_in_force()
-        if not forward.signatures or logs_no_code:
+        # A missing deployment would not show that the log names no code: a new leader may still await its state.
+        if not forward.signatures or not self._applier.gate.checks_code:
             return self.stamp(commands, b"")
         return commands if forward.logic == self.own_logic else self.stamp(commands, forward.signatures)
 

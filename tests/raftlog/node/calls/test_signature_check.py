@@ -16,6 +16,7 @@ from raftlog.core.ids import META_GROUP
 from raftlog.machine.call_signatures import signatures_of
 from raftlog.machine.result import Kind
 from raftlog.node.conditions import Notice
+from raftlog.node.state.restorer import StateRestorer
 from raftlog.pb import client_pb2 as pb
 from raftlog.server.address import Address
 from raftlog.server.front_end.own_node import OwnNode
@@ -295,8 +296,15 @@ def test_a_caller_without_signatures_may_send_unknown_fields_and_removed_paramet
     run(scenario)
 
 
+@pytest.mark.parametrize("restore_seconds", [0, 0.2])
 @pytest.mark.parametrize("seed", [1, 2, 3])
-def test_commands_that_wait_during_a_switch_back_lose_no_field(seed: int) -> None:
+def test_commands_that_wait_during_a_switch_back_lose_no_field(seed, restore_seconds, monkeypatch) -> None:
+    async def restore_late(*arguments, restore=StateRestorer._restore, **keywords) -> None:
+        await asyncio.sleep(restore_seconds)  # the new leader then gets commands before it has its state
+        await restore(*arguments, **keywords)
+
+    monkeypatch.setattr(StateRestorer, "_restore", restore_late)
+
     async def pay_until_rejected(world, host, ids) -> None:
         async with client_of(world, f"caller-{host.name}", [host], follow=False, deadline=30) as client:
             while isinstance(
