@@ -122,7 +122,9 @@ class Replica:
                 self.apply_queue.problem or self.deployer.obstacle or self.state.level_gate.why_closed
             ),
         )
-        self.signatures = SignatureCheck(self.raft, self.applier, lambda: self.state.may.validate)
+        self.signatures = SignatureCheck(
+            self.raft, self.applier, lambda: self.state.may.validate, lambda: self.apply_queue.awaits_state
+        )
         self.command_versions = CommandVersions(self.raft, self.applier, self._errors, self.signatures)
         self.transfer = TransferTracker(self.raft, node, settings)
         self.proposals = ProposalQueue(

@@ -51,11 +51,17 @@ class SignatureCheck:
     that a deployment may have renamed fails the call.
     """
 
-    def __init__(self, raft: Raft, applier: Applier, is_in_force: Callable[[], bool]) -> None:
-        """`is_in_force` returns whether the node's class is the one that will run new commands."""
+    def __init__(
+        self, raft: Raft, applier: Applier, is_in_force: Callable[[], bool], is_restoring: Callable[[], bool]
+    ) -> None:
+        """`is_in_force` returns whether the node's class is the one that will run new commands.
+
+        While `is_restoring`, the applier's deployment may be outdated, so it is unknown which fields were replaced.
+        """
         self._raft = raft
         self._applier = applier
         self._is_in_force = is_in_force
+        self._is_restoring = is_restoring
         self._is_typed = issubclass(unwrapped_class(applier.class_versions.newest), Machine)
         self._deployment: Deployment | None = None
         self._removed = self._replaced = frozenset[str]()
@@ -89,7 +95,9 @@ class SignatureCheck:
             return commands
         # A migration may come between a command's arrival and its entry, so a predecessor confirms nothing.
         is_settled = (
-            self._is_in_force() and self._applier.machine.version >= self._applier.class_versions.version
+            self._is_in_force()
+            and not self._is_restoring()
+            and self._applier.machine.version >= self._applier.class_versions.version
         )
         foreign = dict[str, int]()
         if declarations:

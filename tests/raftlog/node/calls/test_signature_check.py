@@ -296,15 +296,43 @@ def test_a_caller_without_signatures_may_send_unknown_fields_and_removed_paramet
     run(scenario)
 
 
-@pytest.mark.parametrize("restore_seconds", [0, 0.2])
-@pytest.mark.parametrize("seed", [1, 2, 3])
-def test_commands_that_wait_during_a_switch_back_lose_no_field(seed, restore_seconds, monkeypatch) -> None:
+@pytest.fixture(params=[0, 0.2])
+def restore_delay(request, monkeypatch) -> None:
+    """Delay each restore by so many seconds, in which a node gets commands before it has its state."""
+
     async def restore_late(*arguments, restore=StateRestorer._restore, **keywords) -> None:
-        await asyncio.sleep(restore_seconds)  # the new leader then gets commands before it has its state
+        await asyncio.sleep(request.param)
         await restore(*arguments, **keywords)
 
     monkeypatch.setattr(StateRestorer, "_restore", restore_late)
 
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_a_caller_without_signatures_loses_no_replaced_field_during_a_switch(seed, restore_delay) -> None:
+    async def pay(world, host, id: int) -> None:
+        async with client_of(world, f"caller-{id}", [host], follow=False, deadline=30) as client:
+            try:
+                result = await client.execute(msgspec.msgpack.encode(["pay", [{"id": id, "memo": "thanks"}]]))
+            except CallFailed:
+                return
+            assert msgspec.msgpack.decode(result.body).get("memo") == "thanks"
+
+    async def scenario(world) -> None:
+        first, second, _ = *followers_of(world), leader_of(world)
+        await restart(world, New, first)
+        await second.stop()
+        async with asyncio.TaskGroup() as calls:
+            calls.create_task(second.start())
+            for id in range(60):
+                calls.create_task(pay(world, (first, second)[id % 2], id))
+                await asyncio.sleep(0.025)
+        await wait_until_in_force(first, second)
+
+    run(scenario, seed)
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_commands_that_wait_during_a_switch_back_lose_no_field(seed, restore_delay) -> None:
     async def pay_until_rejected(world, host, ids) -> None:
         async with client_of(world, f"caller-{host.name}", [host], follow=False, deadline=30) as client:
             while isinstance(
