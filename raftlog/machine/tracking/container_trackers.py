@@ -21,7 +21,6 @@ from raftlog.machine.tracking.containers import (
 from raftlog.machine.tracking.heaps import track_heaps
 from raftlog.machine.tracking.trackers import (
     NO_ENCODING,
-    LeafTracker,
     Tracker,
     UncheckedTracker,
     Unstorable,
@@ -340,13 +339,7 @@ class ListTracker(ContainerTracker):
     def _adopt_content(self, value: Any, adoption: Adoption) -> Iterable[Any]:
         if type(value) is deque:
             self._fitting(value)
-        if isinstance(item := self.item, UncheckedTracker) and item.adopters.keys().isdisjoint(
-            map(type, value)
-        ):
-            return value  # type: ignore[no-any-return]
-        if isinstance(item, LeafTracker) and item.takes_all(value):
-            return value  # type: ignore[no-any-return]
-        return adopt_items(repeat(item), value, adoption)
+        return value if self.item.takes_all(value) else adopt_items(repeat(self.item), value, adoption)
 
     def _create(self, content: Iterable[Any]) -> Any:
         if self._class is TrackedList:

@@ -86,6 +86,10 @@ class Tracker:
         except Unstorable:
             return False
 
+    def takes_all(self, values: Collection[Any]) -> bool:
+        """Return True if these values need no adoption, as far as that shows without a Python call for each."""
+        return False
+
     def _adopt_if_possible(self, value: Any, adoption: Adoption) -> Any:
         """Adopt a value that is in the state already. A value that no snapshot can hold stays as it is."""
         try:
@@ -183,7 +187,6 @@ class LeafTracker(Tracker):
         return adoption is not None and super().is_plain_change(old, new, adoption)
 
     def takes_all(self, values: Collection[Any]) -> bool:
-        """Return True if these values need no adoption, as far as that shows without a Python call for each."""
         classes = set(map(type, values))
         if classes == {int}:
             return all(self.is_plain_change(ABSENT, end, None) for end in (min(values), max(values)))
@@ -334,3 +337,6 @@ class UncheckedTracker(Tracker):
 
     def is_plain_change(self, old: Any, new: Any, adoption: Adoption) -> bool:
         return type(new) not in self.adopters
+
+    def takes_all(self, values: Collection[Any]) -> bool:
+        return self.adopters.keys().isdisjoint(map(type, values))
