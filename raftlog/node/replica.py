@@ -123,7 +123,10 @@ class Replica:
             ),
         )
         self.signatures = SignatureCheck(
-            self.raft, self.applier, lambda: self.state.may.validate, lambda: self.apply_queue.awaits_state
+            self.raft,
+            self.applier,
+            lambda: self.state.may.validate,
+            lambda: Standing.RESTORING in self.state.standings,
         )
         self.command_versions = CommandVersions(self.raft, self.applier, self._errors, self.signatures)
         self.transfer = TransferTracker(self.raft, node, settings)
