@@ -30,6 +30,8 @@ _PREPARED = re.compile(rb"its new code can take over the state|event=serving")
 _GO_BACK = re.compile(r"start ([\w, ]+) with the previous release")
 _CLIENTS_FIRST = "upgrade those clients first"
 _REJECTS_CLIENTS = re.compile(r"old clients' calls of \w+ are rejected")
+_RETURN_SECONDS = 40
+"""How long a node may take to return to the previous release. While it is down, the status names another node."""
 _DROPPED = re.compile(r"the new code drops .*`raftlog dismiss` ends this notice")
 _UNVERIFIED = re.compile(r"check your data.*`raftlog dismiss` ends this notice")
 
@@ -65,6 +67,7 @@ class Rollout:
         self._step: Step | None = None
         self._moments: Counter[Moment] = Counter()
         self._kills: list[asyncio.Task[None]] = []
+        self._returning_until = 0.0
 
     @property
     def _node_hosts(self) -> list[NodeHost]:
@@ -128,8 +131,9 @@ class Rollout:
         for _ in range(len(self.hosts) + 3):
             try:
                 if go_back:
+                    self._returning_until = time.monotonic() + _RETURN_SECONDS
                     await self._restart(go_back, self._previous)
-                    method, go_back = "rolling", ()
+                    method, go_back, self._returning_until = "rolling", (), 0.0
                 if method == "at-once":
                     await self._restart(self.hosts, release)
                 for position in order:
@@ -216,7 +220,7 @@ class Rollout:
                 await host.supervise()
             if not (reason := await why_not()):
                 return
-            if polls % _POLLS_PER_STATUS == 0:
+            if polls % _POLLS_PER_STATUS == 0 and time.monotonic() > self._returning_until:
                 await self._read_advice()
             if time.monotonic() > deadline:
                 raise Violation(f"timed out after {TIME_LIMIT:g} s waiting until {description}: {reason}")
