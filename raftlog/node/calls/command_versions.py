@@ -46,7 +46,7 @@ class CommandVersions:
         """Whether stamped commands were left to the leader, which this node may have become since."""
         self._checked_class: type | None = None
         """The class that was running when the queued commands were last checked."""
-        self._checked_deployment = applier.gate.deployment
+        self._checked_replaced = signatures.replaced
         self._read_membership()
 
     def _read_membership(self) -> bool:
@@ -157,13 +157,13 @@ class CommandVersions:
         ]
 
     def recheck(self, queue: CommandQueue, *, is_due: bool = False) -> None:
-        """Reject inadmissible queued commands, if the membership, class or deployment has changed, or if `is_due`."""
+        """Reject inadmissible queued commands, if `is_due` or the membership, class or replaced fields changed."""
         if self._has_deferred and self._raft.leads:
             self._has_deferred, is_due = False, True
         if (running := type(self._applier.machine)) is not self._checked_class:
             self._checked_class, is_due = running, is_due or self._checked_class is not None
-        if (deployment := self._applier.gate.deployment) is not self._checked_deployment:
-            self._checked_deployment, is_due = deployment, True
+        if (replaced := self.signatures.replaced) != self._checked_replaced:
+            self._checked_replaced, is_due = replaced, True
         if (self._read_membership() or is_due) and queue:
             rejection = self._errors.upgrade_pending(self._version + 1, self._version, "the command")
             queue.reject(lambda batch: bool(self.rejections(batch.commands)), rejection)

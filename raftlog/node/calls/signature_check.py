@@ -258,6 +258,12 @@ class SignatureCheck:
         is_newest = self._class is unwrapped_class(self._applier.class_versions.newest)
         return self._removed if is_newest and self._is_in_force() else frozenset()
 
+    @property
+    def replaced(self) -> frozenset[str]:
+        """The paths that deployments have removed while they added others, and so may have renamed."""
+        self._read_history()
+        return self._replaced
+
     def _read_history(self) -> None:
         if (deployment := self._applier.gate.deployment) is not self._deployment:
             self._deployment, self._removed = deployment, removed_paths(deployment)
