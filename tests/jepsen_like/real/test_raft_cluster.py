@@ -157,6 +157,9 @@ def test_faults_that_touch_no_call_of_this_test_are_reported_on_a_shared_cluster
         cluster = clusters(nodes=1)
         with cluster.application().client(deadline=60) as client, cluster.chaos("delay"):
             client.call(KeyValue.put, "key", b"")
+        # The closed client's last bytes must not count for the next test.
+        cluster.application().reset_connections()
+        clusters.report()
         clusters.heal()
         # The first fault hits the application of the earlier test.
         with (
