@@ -10,7 +10,7 @@ The public API, by task:
 - Give a state machine its own files: `KeepsFiles`, `SharesFiles`. Keep ids when a command is undone: `KeepsIds`,
   `Undo`.
 - Say how a split divides the state: `ByKey`, `Copied`, `Owns`, `NotDivisible` (`raftlog docs splitting`).
-- Rename a field, a parameter or an attribute: `RenamedFrom` (`raftlog docs class-upgrades`).
+- Rename a field, or change its type: `RenamedFrom`, `ConvertedFrom` (`raftlog docs class-upgrades`).
 - Test a state machine: `check_machine`, and after a change `check_upgrade`.
 - Start a cluster on this host: `LocalCluster`.
 - Read a cluster's history: `Archive` (`raftlog docs archive`).
@@ -69,7 +69,6 @@ lazy from raftlog.machine.call_errors import IdempotencyKeyReused as Idempotency
 lazy from raftlog.machine.call_errors import InvalidArgument as InvalidArgument
 lazy from raftlog.machine.call_errors import LeadershipLost as LeadershipLost
 lazy from raftlog.machine.call_errors import MachineFault as MachineFault
-lazy from raftlog.machine.call_errors import OutOfOrder as OutOfOrder
 lazy from raftlog.machine.call_errors import SessionExpired as SessionExpired
 lazy from raftlog.machine.call_errors import SessionLost as SessionLost
 lazy from raftlog.machine.call_errors import Skipped as Skipped
@@ -101,6 +100,7 @@ lazy from raftlog.machine.state_machine import Context as Context
 lazy from raftlog.machine.state_machine import StateMachine as StateMachine
 lazy from raftlog.machine.typed_machine import Machine as Machine
 lazy from raftlog.machine.undo import Undo as Undo
+lazy from raftlog.machine.values.conversions import ConvertedFrom as ConvertedFrom
 lazy from raftlog.machine.values.renames import RenamedFrom as RenamedFrom
 lazy from raftlog.server.console.page import ConsolePage as ConsolePage
 lazy from raftlog.server.front_end import OwnNode as OwnNode

@@ -21,6 +21,7 @@ lazy from raftlog.admin.record_groups import RecordGroupStatus as RecordGroupSta
 lazy from raftlog.cli.parameters import RetentionLimit as RetentionLimit
 lazy from raftlog.cli.parameters import Seconds as Seconds
 lazy from raftlog.client import BlockingCalls as BlockingCalls
+lazy from raftlog.machine.call_errors import OutOfOrder as OutOfOrder
 lazy from raftlog.machine.calls import decode_result as decode_result
 lazy from raftlog.machine.event import EmittedTooMuch as EmittedTooMuch
 lazy from raftlog.machine.event import parse_start as parse_start

@@ -35,8 +35,10 @@ from raftlog.machine.values.codec import (
     UnionCodec,
     array_head,
     codec_of,
+    conversion_in,
     map_head,
 )
+from raftlog.machine.values.conversions import CONVERTED_PREFIX, conversion_of
 from raftlog.machine.values.models import is_constant_factory
 from raftlog.machine.values.nodes import (
     OBJECT_TYPES,
@@ -116,7 +118,7 @@ class Conversion(NamedTuple):
     reason: str
     """Why the reader must not decode the writer's bytes as they are, or "". A reason names a field."""
     is_rearranged: bool = False
-    """Whether a field may have been renamed or has moved, so that neither side can read the other's values."""
+    """Whether a field may have a new name, position or type, so that one side cannot read the other's values."""
 
 
 def compare(writer: Part, reader: Part, path: str, removed: Collection[str] = ()) -> Conversion:
@@ -124,6 +126,7 @@ def compare(writer: Part, reader: Part, path: str, removed: Collection[str] = ()
 
     - A default fills only a field that the writer never had, so not a field that is in `removed`.
     - If each side has a field that the other side lacks, that may be a rename, and nothing is dropped or filled.
+    - Only a reader with the same `ConvertedFrom` reads a converted value.
     - Otherwise the reader may skip what the writer has added. `convert` is stricter, because a command would store
       what is left: it leaves out only a field that is in `removed`, or that has the writer's default.
 
@@ -135,7 +138,10 @@ def compare(writer: Part, reader: Part, path: str, removed: Collection[str] = ()
         gaps.setdefault(_Gap.DROPPED if gap is _Gap.OPTIONAL and place in removed else gap, label)
     surplus = gaps.get(_Gap.SURPLUS)
     lacking = gaps.get(_Gap.OPTIONAL) or gaps.get(_Gap.REQUIRED) or gaps.get(_Gap.DROPPED)
-    if is_replaced := bool(surplus and lacking):
+    is_replaced = bool(surplus and lacking)
+    if _Gap.CONVERTED in gaps:
+        reason = f"`{gaps[_Gap.CONVERTED]}` has a new type, which nothing converts back"
+    elif is_replaced:
         reason = f"`{surplus}` has no place, and `{lacking}` would get no value (a rename needs RenamedFrom)"
     elif lacking := gaps.get(_Gap.DROPPED) or gaps.get(_Gap.REQUIRED):
         reason = f"`{lacking}` would get no value"
@@ -145,7 +151,7 @@ def compare(writer: Part, reader: Part, path: str, removed: Collection[str] = ()
     return Conversion(
         partial(fitting.whole, own=writer, accepted=reader, path=path),
         reason,
-        is_replaced or _Gap.MOVED in gaps,
+        is_replaced or _Gap.MOVED in gaps or _Gap.CONVERTED in gaps,
     )
 
 
@@ -221,6 +227,10 @@ def layout_of(node: shapes.Type, *, is_outline: bool = False) -> Layout:
 
 
 def _alternatives(node: shapes.Type, *, is_outline: bool = False) -> tuple[Layout, ...]:
+    if (converted := conversion_of(node)) is not None:
+        content = layout_of(converted.wrapped, is_outline=is_outline)
+        new = msgspec.structs.replace(content, is_wrapped=True)
+        return *_alternatives(converted.former, is_outline=is_outline), new
     if not isinstance(node := unwrapped(node), shapes.UnionType):
         return (layout_of(node, is_outline=is_outline),)
     union = UnionCodec(node, ARGUMENTS)
@@ -309,10 +319,18 @@ class _Gap(Enum):
     UNDECODABLE = auto()
     MOVED = auto()
     RETYPED = auto()
+    CONVERTED = auto()
+    """The writer has a `ConvertedFrom` that the reader lacks."""
 
 
 def _gaps(writer: Part, reader: Part, path: str, label: str) -> Iterator[tuple[_Gap, str, str]]:
     """Yield the differences between two layouts, each with its path and the same place for people."""
+    if conversions := [each for each in writer.alternatives if _is_converted(each)]:
+        # The writer only reads the former types.
+        writer = msgspec.structs.replace(writer, alternatives=(conversions[-1],))
+        if all(each.name != conversions[-1].name for each in reader.alternatives):
+            yield _Gap.CONVERTED, path, label
+            return
     values = [own for own in writer.alternatives if own.name != "NoneType"]
     if values and not any(_may_decode(other, own) for own in values for other in reader.alternatives):
         yield _Gap.UNDECODABLE, path, label
@@ -345,6 +363,10 @@ def _gaps(writer: Part, reader: Part, path: str, label: str) -> Iterator[tuple[_
                     yield _Gap.UNDECODABLE, _path_of(own, at, path), _within(label, part, at)
 
 
+def _is_converted(layout: Layout) -> bool:
+    return layout.name.startswith(CONVERTED_PREFIX)
+
+
 def _may_decode(reader: Layout, writer: Layout) -> bool:
     """Return whether one type may decode the values of another. An outline lacks the values of enums and literals."""
     if "Any" in (reader.name, writer.name):
@@ -365,7 +387,8 @@ def _counterpart(own: Layout, writer: Part, reader: Part) -> Layout | None:
     candidates = [each for each in reader.alternatives if each.form in forms]
     same = (each for each in candidates if each.name == own.name or each.tag == own.tag is not None)
     names = {each.name for each in writer.alternatives}
-    return next(chain(same, (each for each in candidates if each.name not in names)), None)
+    renamed = (each for each in candidates if each.name not in names and not _is_converted(each))
+    return next(chain(same, renamed), None)
 
 
 def _path_of(layout: Layout, position: int, path: str) -> str:
@@ -381,7 +404,7 @@ def ignored_fields(data: bytes, layout: Layout, path: str) -> Iterator[str]:
 
 def _gaps_within(data: bytes, part: Part, path: str) -> Iterator[tuple[_Gap, str]]:
     layout, content = _type_of(data, part.alternatives)
-    if not layout.name and (_is_map(content) or _is_array(content)):
+    if (not layout.name and (_is_map(content) or _is_array(content))) or conversion_in(content):
         yield _Gap.RETYPED, path
     yield from _gaps_in(content, layout, path)
 
@@ -434,6 +457,9 @@ class _Fitting:
         candidates = _candidates(content, accepted.alternatives)
         same = (each for each in candidates if each.name == sent.name or each.tag == sent.tag is not None)
         if (target := next(same, None)) is None:
+            if _is_converted(sent):
+                raise UnknownPart(f"the new type of `{label}`")
+            candidates = [each for each in candidates if not _is_converted(each)]
             if sent.is_wrapped or (sent.tag is not None and _has_rival(sent, own_types)):
                 raise UnknownPart(
                     f"{sent.name} in `{label}`"

@@ -20,6 +20,7 @@ from raftlog.machine.serialization import split_call
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, is_nested_deeper, machine_methods, method_name_in
 from raftlog.machine.values.codec import ARGUMENTS, EXTRA_KEY, TYPE_KEY, UNSET_KEY, UnionCodec, decoder
+from raftlog.machine.values.conversions import Converted
 from raftlog.machine.values.nodes import OBJECT_TYPES, JsonType, MixedUnion, ModelType, has_node, unwrapped
 from raftlog.machine.values.type_tree import type_tree
 
@@ -69,6 +70,8 @@ def _parameters(shape: type[msgspec.Struct]) -> list[Shape]:
 
 def _shape(node: types.Type) -> Shape:
     match node:
+        case Converted():  # the value has either of two shapes
+            return None
         case types.Metadata(type=inner):
             return _shape(inner)
         case ModelType():

@@ -59,7 +59,7 @@ from raftlog.machine.values.nodes import (
 )
 from raftlog.machine.values.ordered_sets import in_order
 from raftlog.machine.values.renames import json_names, split_rename
-from raftlog.machine.values.type_tree import type_tree
+from raftlog.machine.values.type_tree import is_converted, type_tree
 from raftlog.machine.values.validation import (
     InvalidValue,
     adapter_of,
@@ -191,7 +191,7 @@ def error_form(error: type[MachineError]) -> RecordForm:
     """Return the JSON form of a declared error's fields, which `write` takes as a dict."""
     fields = []
     for name, kind, _ in sent_fields(error) if error._fields else ():
-        rename = split_rename(kind)[1]
+        rename = None if is_converted(type_tree(kind)) else split_rename(kind)[1]
         fields.append(Member(name, name, form_of(kind), former_keys=rename.json_names if rename else ()))
     return RecordForm(f"{error.__name__}Fields", error, fields, dict, is_mapping=True)
 

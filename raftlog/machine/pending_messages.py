@@ -21,8 +21,8 @@ from raftlog.machine.values.type_tree import type_tree
 from raftlog.util.text import describe_error
 
 KEEP_OLD_FORM: Final = (
-    "a migration converts no timer or event: keep the old field, rename it with RenamedFrom, or keep the old "
-    "command or event beside a new one"
+    "a migration converts no timer or event: keep the old field, annotate it with RenamedFrom or ConvertedFrom, or "
+    "keep the old command or event beside a new one"
 )
 
 

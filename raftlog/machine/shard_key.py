@@ -17,7 +17,7 @@ from xxhash import xxh64_intdigest
 
 from raftlog.machine.serialization import USER_ERRORS, MachineRefused, as_tuple
 from raftlog.machine.values.nodes import unwrapped
-from raftlog.machine.values.type_tree import type_tree
+from raftlog.machine.values.type_tree import is_converted, type_tree
 
 ShardKey: TypeAlias = str | bytes | int | UUID | Enum
 ShardBy: TypeAlias = str | Sequence[str] | Callable[[Any], ShardKey | Iterable[ShardKey]]
@@ -259,6 +259,8 @@ def _locate(where: str, shape: type[msgspec.Struct], path: str) -> str:
             raise MachineRefused(f"{problem} {name!r} may be None: every call needs a key")
         is_array = isinstance(node, shapes.NamedTupleType) or getattr(node, "array_like", False)
         steps.append(str(names.index(name) + 1) if is_array else field.encode_name)
+        if is_converted(field.type):
+            raise MachineRefused(f"{problem} {name!r} has ConvertedFrom: a shard key must keep its type")
         node = unwrapped(field.type)
     if not is_key_type(node):
         raise MachineRefused(f"{problem} a shard key must be {_KEY_TYPES}")

@@ -141,7 +141,7 @@ class Comparison:
         """Return the earliest difference between the recordings of the old and the new version, or None."""
         if difference := self._differ.first_changed(was.states[0], now.states[0]):
             return BehaviorChange("query" if difference.query else "start", difference=difference)
-        answers = zip(was.answers, now.answers, strict=False)
+        answers = zip(self._commands, was.answers, now.answers, strict=False)
         answer_diffs = ((at, self._diff_answers(*pair)) for at, pair in enumerate(answers))
         at, answer = next(
             ((at, diff) for at, diff in answer_diffs if diff is not None), (len(now.answers), None)
@@ -155,9 +155,12 @@ class Comparison:
             return BehaviorChange("stopped", self._commands[at], reason=now.stopped)
         return None
 
-    def _diff_answers(self, was: Answer, now: Answer) -> Difference | None:
+    def _diff_answers(self, command: RecordedCommand, was: Answer, now: Answer) -> Difference | None:
         if was.kind is not now.kind:
             return Difference("", was.text, now.text)
+        old, new = (side.calls.get(method_name_in(command.body)) for side in (self.old, self.new))
+        if old is not None and new is not None and old.result.conversions != new.result.conversions:
+            return None
         return self._differ.first_difference(was.leaves, now.leaves)
 
     def _find_state(self, was: Recording, now: Recording, end: int) -> BehaviorChange | None:
@@ -207,7 +210,7 @@ def without_failing(
 def queries_of_both(old: Schema, new: Schema, commands: Sequence[RecordedCommand]) -> list[bytes]:
     """Return encoded calls of the queries that both versions have, with arguments taken from the recorded commands.
 
-    A query whose `revision` has changed is skipped.
+    A query whose `revision` has changed is skipped, and so is a query whose result has a new `ConvertedFrom`.
     """
     seen = _arguments_seen(old, commands[-_SAMPLED_COMMANDS:])
     queries = []
@@ -218,6 +221,7 @@ def queries_of_both(old: Schema, new: Schema, commands: Sequence[RecordedCommand
             and new_call is not None
             and new_call.is_query
             and new_call.revision == call.revision
+            and new_call.result.conversions == call.result.conversions
         ):
             queries += [
                 msgspec.msgpack.encode([name, *arguments]) for arguments in _arguments_for(call, seen)

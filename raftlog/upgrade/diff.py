@@ -3,7 +3,8 @@
 Results and states are compared as *leaves*: scalar values with their paths, such as `bills[1].state`.
 
 Only the old version's leaves are compared, since new ones have no counterpart. A renamed enum member with the same
-value counts as equal, and so does a renamed field that is encoded by position.
+value counts as equal, and so does a renamed field that is encoded by position. Values with a new `ConvertedFrom` are
+not compared.
 """
 
 import re
@@ -40,6 +41,7 @@ class Differ:
             {name for kind in side.types() for name in kind.members.values()} for side in (old, new)
         ]
         self._moved = dict(_renamed_by_position(old, new))
+        self._converted = {step for step, _ in _conversions(new) - _conversions(old)}
 
     def first_difference(self, was: Leaves, now: Leaves) -> Difference | None:
         """Return the first leaf that differs or is missing in the new version, or None."""
@@ -58,6 +60,8 @@ class Differ:
 
     def _differences(self, was: Leaves, now: Leaves) -> Iterator[Difference]:
         for place, text in was.items():
+            if self._converted and not self._converted.isdisjoint(_STEP.findall(place)):
+                continue
             new_text = now.get(place)
             if new_text is None and self._moved:
                 new_text = now.get("".join(self._moved.get(step, step) for step in _STEP.findall(place)))
@@ -91,6 +95,13 @@ def _is_removed_field(place: str, now: Leaves, steps: set[str]) -> bool:
             return not step.startswith(("[", LENGTH)) and parent not in now
         parent += step
     return False
+
+
+def _conversions(schema: Schema) -> set[tuple[str, str]]:
+    """Return the path step of each converted attribute or field, with the name of its function."""
+    objects = (kind for kind in schema.types() if kind.kind == "object")
+    fields = [(f".{name}", part) for kind in objects for name, part in kind.parts.items()]
+    return {(step, name) for step, kind in (*schema.attributes.items(), *fields) for name in kind.conversions}
 
 
 def _renamed_by_position(old: Schema, new: Schema) -> Iterator[tuple[str, str]]:

@@ -25,6 +25,7 @@ from raftlog.machine.method import Method
 from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
+from raftlog.machine.values.conversions import Converted
 from raftlog.machine.values.nodes import TextType
 from raftlog.machine.values.ordered_sets import OrderedSet
 from raftlog.machine.values.type_tree import type_tree
@@ -61,6 +62,14 @@ class TypeSchema(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether the object is encoded as an array, without field names."""
     is_dict: bool = False
     """Whether the object is a `TypedDict`."""
+    conversion: str = ""
+    """The name of the last function in the type's `ConvertedFrom`."""
+
+    @property
+    def conversions(self) -> set[str]:
+        """The conversions of the type's values or their items, without those of an object's fields."""
+        inner = () if self.kind == "object" else self.parts.values()
+        return {self.conversion}.union(*(part.conversions for part in inner)) - {""}
 
 
 class MethodSchema(msgspec.Struct, frozen=True):
@@ -162,6 +171,8 @@ def _type_of(hint: Any) -> TypeSchema:
 
 def _type_schema(node: types.Type) -> TypeSchema:
     match node:
+        case Converted():
+            return msgspec.structs.replace(_type_schema(node.type), conversion=node.convert.__name__)
         case types.Metadata(type=inner):
             return _type_schema(inner)
         case types.EnumType(cls=kind):

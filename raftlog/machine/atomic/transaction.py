@@ -18,7 +18,9 @@ from raftlog.machine.atomic.limits import ROW_OVERHEAD, TableLimitExceeded
 from raftlog.machine.atomic.rows import Rows
 from raftlog.machine.atomic.value_codec import ValueCodec, describe_type
 from raftlog.machine.shard_key import ShardNumbers
-from raftlog.machine.values.type_tree import type_tree
+from raftlog.machine.values.conversions import Converted
+from raftlog.machine.values.nodes import has_node
+from raftlog.machine.values.type_tree import CONVERTED_KEY, UnsupportedType, type_tree
 
 ABSENT: Final[Any] = object()
 SWEEP_BYTES = 2 << 20
@@ -44,6 +46,8 @@ class TableType:
         self.place = place
         self.is_by_key = False
         """Whether the table has the mark `ByKey`."""
+        if has_node(type_tree(key), Converted):
+            raise UnsupportedType(CONVERTED_KEY)
         self.keys = key_codec(type_tree(key))
         self.keys_in_utc = key_codec(type_tree(key), only_utc=True)
         self.values = ValueCodec(f"{place}[...]", value)

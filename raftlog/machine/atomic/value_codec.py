@@ -13,6 +13,7 @@ from raftlog.machine.saving.plain_data import is_immutable
 from raftlog.machine.serialization import has_post_init, has_private_fields
 from raftlog.machine.tracking.trackers import check_zone
 from raftlog.machine.values.codec import STATE, codec_of, own_decoder, own_encoder
+from raftlog.machine.values.conversions import conversion_of
 from raftlog.machine.values.nodes import (
     ModelType,
     children,
@@ -142,6 +143,8 @@ def runs_user_code(hint: Any) -> bool:
 
 def describe_type(node: shapes.Type) -> str:
     """Return a text that changes whenever a change of a type could change what its stored bytes decode to."""
+    if (converted := conversion_of(node)) is not None:
+        return f"{converted.name}({describe_type(converted.former)}, {describe_type(converted.type)})"
     node = unwrapped(node)
     settings = [getattr(node, name) for name in node.__struct_fields__]
     details: list[object] = [each if isinstance(each, str | int | float) else None for each in settings]

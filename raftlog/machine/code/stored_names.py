@@ -12,7 +12,7 @@ also has the initial value of each attribute and the declared type at each place
 
 import copy
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from enum import Enum, Flag
 from functools import lru_cache, partial
 from itertools import cycle
@@ -33,7 +33,16 @@ from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_kinds import discard_machine, unwrapped_class
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods, method_name_in
-from raftlog.machine.values.codec import EXTRA_KEY, STATE, TYPE_KEY, UnionCodec, codec_of, map_head
+from raftlog.machine.values.codec import (
+    EXTRA_KEY,
+    STATE,
+    TYPE_KEY,
+    UnionCodec,
+    codec_of,
+    conversion_in,
+    map_head,
+)
+from raftlog.machine.values.conversions import CONVERTED_PREFIX, conversion_of
 from raftlog.machine.values.models import is_constant_factory
 from raftlog.machine.values.nodes import OBJECT_TYPES, ModelType, classes_of, unwrapped
 from raftlog.machine.values.renames import StoredKeys, first_name
@@ -275,11 +284,23 @@ class ChangedMeanings:
         """Return the search in data that was written as `old` and is read as `new`, or None if both mean the same."""
         if not old or new is None or old == _layout_of(new, {}):
             return None
-        pairs = [(self._shapes[shape], node) for shape in old for node in _alternatives(new)]
+        # The content of a conversion's wrapper is read only by the same conversion.
+        pairs = [
+            (self._shapes[shape], node)
+            for shape in old
+            for node in _alternatives(new)
+            if _conversion_name(self._shapes[shape].name) == _conversion_name(codec_of(node, STATE).name)
+        ]
         for shape, node in pairs:
             if len(pairs) == 1 or shape.name == codec_of(node, STATE).name:
                 self._renames |= _renamed(shape, _shape_of(node, {}))
-        if not (searches := [search for pair in pairs if (search := self._search_for_pair(*pair))]):
+        searches = [search for pair in pairs if (search := self._search_for_pair(*pair))]
+        if lost := {_conversion_name(self._shapes[shape].name) for shape in old} - {
+            "",
+            *(pair[0].name for pair in pairs),
+        }:
+            searches.append(partial(_find_converted, lost))
+        if not searches:
             return None
         return lambda data: next(filter(None, (search(data) for search in searches)), "")
 
@@ -313,6 +334,16 @@ class ChangedMeanings:
             return ""
 
         return search
+
+
+def _conversion_name(name: str) -> str:
+    return name if name.startswith(CONVERTED_PREFIX) else ""
+
+
+def _find_converted(names: Collection[str], data: bytes | Raw) -> str:
+    if (name := conversion_in(data)) not in names:
+        return ""
+    return f"result of {name[1:]}() would be read as another type: keep its ConvertedFrom"
 
 
 def _search_for_members(old: _Shape, new: _Shape, *, is_flag: bool) -> _Search | None:
@@ -490,8 +521,11 @@ def _shape_of(node: shapes.Type, known: dict[str, _Shape], *, all_defaults: bool
 
 
 def alternatives_of(node: shapes.Type) -> Iterator[shapes.Type]:
-    """Yield the members of a union, or else the type itself, without metadata."""
-    if isinstance(node := unwrapped(node), shapes.UnionType):
+    """Yield the members of a union, the encodings of a converted type, or else the type itself, without metadata."""
+    if (converted := conversion_of(node)) is not None:
+        yield from alternatives_of(converted.former)
+        yield converted.wrapped
+    elif isinstance(node := unwrapped(node), shapes.UnionType):
         for part in node.types:
             yield from alternatives_of(part)
     else:

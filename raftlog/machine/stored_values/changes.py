@@ -1,20 +1,24 @@
 """`ChangeFinder`: compares a value as the old code has stored it with the same value as the new code stores it."""
 
 from collections.abc import Callable, Iterator
+from datetime import datetime
 from enum import Enum, auto
 from itertools import chain
 from typing import NamedTuple
 
 import msgspec
 from msgspec import NODEFAULT
+from msgspec.inspect import UnionType
 
 from raftlog.machine.approvals import digest_of_loss
 from raftlog.machine.code.stored_names import ITEMS, KEYS, StoredPlace
 from raftlog.machine.saving.encoded_values import Container, Data, container_in, values_in
 from raftlog.machine.stored_values.places import Form, Place, decode_untyped, split_fields, unwrap
 from raftlog.machine.stored_values.varying_defaults import why_class_default_varies, why_factory_varies
-from raftlog.machine.values.codec import UNSET_KEY
+from raftlog.machine.values.codec import UNSET_KEY, conversion_in
 from raftlog.machine.values.nodes import OBJECT_TYPES, classes_of, has_node
+
+_NIL = msgspec.msgpack.encode(None)
 
 
 class Kind(Enum):
@@ -29,7 +33,7 @@ class Kind(Enum):
     MISTYPED = auto()
     """The value has never fitted its annotation."""
     FILLED = auto()
-    """The stored object lacks the field, and gets something other than a constant default."""
+    """The value is converted, or the stored object lacks the field and gets no constant default."""
     VARIES = auto()
     """The stored object lacks the field, and replicas would give it different values."""
 
@@ -64,6 +68,9 @@ class ChangeFinder:
         """Report the changes between two encodings of a value."""
         if not self.hides_default(place, stored) and msgspec.Raw(old) == msgspec.Raw(new):
             return
+        if place.converted is not None and conversion_in(old) != place.converted.name:
+            self._check_conversion(place, stored, old)
+            return
         if (found := place.form_of(new)) is not None:
             form, after, content = found
             is_wrapped = content is not new
@@ -78,9 +85,22 @@ class ChangeFinder:
                 else:
                     self._compare_items(form, stored.of(old), before, content, container, after)
                 return
+        if (
+            type(place.node) is UnionType
+        ):  # msgspec wraps no member, but `codec` may, as in `Literal["a"] | str`
+            old, new = unwrap(old)[1], unwrap(new)[1]
         was, now = decode_untyped(old), decode_untyped(new)
+        if isinstance(was, datetime) and isinstance(now, str):  # calls and events have timestamps
+            was = msgspec.to_builtins(was)
         if was != now and was == was:  # NaN differs from itself
             self._change(place, f"would change from {self._shown(was)} to {self._shown(now)}")
+
+    def _check_conversion(self, place: Place, stored: StoredPlace, old: Data) -> None:
+        """Check that the function of a `ConvertedFrom` has got the whole value. Any result is intended."""
+        if bytes(old) != _NIL:
+            former = place.former.codec
+            self.compare(place.former, stored, old, former.encode(former.decode(msgspec.Raw(old))))
+        self._report(Change(Kind.FILLED, place.path))
 
     def hides_default(self, place: Place, stored: StoredPlace) -> bool:
         """Return whether even equal encodings may lack a new field whose default varies.

@@ -20,7 +20,8 @@ from raftlog.machine.code.stored_names import (
 from raftlog.machine.saving.encoded_values import Container, Data, container_in, values_in
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.values.codec import STATE, TYPE_KEY, Codec, codec_of
-from raftlog.machine.values.nodes import OBJECT_TYPES, JsonType
+from raftlog.machine.values.conversions import CONVERTED_PREFIX, conversion_of
+from raftlog.machine.values.nodes import OBJECT_TYPES, JsonType, children
 
 split_fields = msgspec.msgpack.Decoder(dict[str, Raw]).decode
 
@@ -36,6 +37,14 @@ class Place:
         """The name of the place in `StoredNames`."""
         self.forms = [Form(self, each) for each in alternatives_of(node)]
         """The alternatives of the type."""
+        members = children(node) if isinstance(node, shapes.UnionType) else (node,)
+        self.converted = next(filter(None, map(conversion_of, members)), None)
+
+    @cached_property
+    def former(self) -> Place:
+        """The same place with the type that its conversion takes."""
+        assert self.converted is not None, "the place has a conversion"
+        return Place(self.path, self.converted.former, self.steps)
 
     @cached_property
     def codec(self) -> Codec:
@@ -48,7 +57,8 @@ class Place:
             name, content = None, data
         if (container := container_in(content)) is not None:
             for form in self.forms:
-                if form.is_map is container.is_map and name in (None, form.codec.name):
+                is_bare = name is None and not form.codec.name.startswith(CONVERTED_PREFIX)
+                if form.is_map is container.is_map and (is_bare or name == form.codec.name):
                     if len(self.forms) == 1 or form.has_tag_of(content, container):
                         return form, container, content
         return None

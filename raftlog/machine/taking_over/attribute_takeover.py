@@ -15,7 +15,7 @@ from raftlog.machine.code.stored_names import ITEMS, ChangedMeanings, StoredPlac
 from raftlog.machine.saving.attributes import MIGRATION_ADVICE, fill_container
 from raftlog.machine.saving.encoded_values import Container, Data, ValueReader
 from raftlog.machine.saving.stream_format import SnapshotRefused
-from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.serialization import USER_ERRORS, contains
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.stored_values.changes import Change, ChangeFinder, Kind, replaced, varies
 from raftlog.machine.stored_values.initial_values import EMPTY, find_varying_attribute
@@ -26,6 +26,7 @@ from raftlog.machine.taking_over.losses import WRITE_MIGRATION, AttributeRefused
 from raftlog.machine.taking_over.row_groups import RowGroup, patch_dict, restore_groups
 from raftlog.machine.tracking.value_tree import fill_defaults
 from raftlog.machine.values.codec import map_head
+from raftlog.machine.values.conversions import Converted
 from raftlog.machine.values.type_tree import type_tree
 from raftlog.util.text import describe_error
 
@@ -55,7 +56,9 @@ class AttributeTakeover:
         self._meanings, self._losses, self._shown = meanings, losses, shown
         types = self._saving.saved_types
         self._places = {name: Place(f"{cls.name}.{name}", type_tree(types[name])) for name in types}
-        self._with_hooks = {name for name in types if runs_user_code(types[name])}
+        self._with_hooks = {
+            name for name in types if runs_user_code(types[name]) or contains(types[name], Converted)
+        }
         self._finder = ChangeFinder(shown, self._report)
         self._repair = Repair(cls, meanings, level, shown, losses.add)
         self._filled: dict[str, None] = {}
@@ -166,7 +169,7 @@ class AttributeTakeover:
             what = "rows" if name in self._saving.table_names else "value"
             refused = AttributeRefused(
                 f"{self._cls.name}.{name} could not restore its {what}: {reason}. Let the annotation allow what is "
-                f"stored, and give new fields a constant default, or {WRITE_MIGRATION}"
+                f"stored or add ConvertedFrom, and give new fields a constant default, or {WRITE_MIGRATION}"
             )
             refused.attribute = name
             raise refused from error

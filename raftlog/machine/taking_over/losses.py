@@ -10,7 +10,7 @@ from raftlog.machine.stored_values.changes import Change, Kind
 WRITE_MIGRATION: Final = "name the `predecessor`, write `migrate` and raise `version`, which cannot be undone"
 _MAX_NAMED: Final = 5
 WAYS_OUT: Final = {
-    Kind.REPLACED: f"to convert a value, {WRITE_MIGRATION}",
+    Kind.REPLACED: f"to convert a value, add ConvertedFrom, or {WRITE_MIGRATION}",
     Kind.UNCONVERTED: KEEP_OLD_FORM,
     Kind.MISTYPED: "to keep a mistyped value, let the annotation allow it, as in `int | float`",
 }

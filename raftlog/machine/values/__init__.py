@@ -9,6 +9,7 @@
 - `durations`: the parameters that count milliseconds, and that callers write with a unit.
 - `object_fields`: the fields of objects, and the data that an object would lose.
 - `renames`: the fields, parameters and attributes that keep a former name in encodings.
+- `conversions`: the values whose former type a function converts.
 - `json_renames`: the former names of such fields in JSON.
 - `unstored`: the rules for attributes that are no fields.
 - `references`: finds the values that the running code can no longer reach.

@@ -5,6 +5,7 @@ The encoding extends that of msgspec, so stored data stays readable when a class
 - A set is a sorted array. A path, time zone, address or URL is a string.
 - A model is a map by field name. `$defaulted` lists the unset fields, and `$extra` has the undeclared fields.
 - A member of a union is wrapped as `{"$type": name, "value": ...}` if another member has the same kind of encoding.
+- A value with `ConvertedFrom` is always wrapped (`conversions`).
 
 Decoding runs no validator of pydantic, and no default factory of pydantic that could differ between nodes.
 """
@@ -27,6 +28,7 @@ from msgspec import NODEFAULT, UNSET, Raw
 from msgspec import inspect as shapes
 from msgspec.msgpack import Decoder, encode
 
+from raftlog.machine.values.conversions import CONVERTED_PREFIX, Converted, conversion_of
 from raftlog.machine.values.models import is_root_model
 from raftlog.machine.values.nodes import (
     OBJECT_TYPES,
@@ -53,7 +55,8 @@ from raftlog.machine.values.object_fields import (
 )
 from raftlog.machine.values.ordered_sets import ORDERED, PLAIN, OrderedSet, in_order
 from raftlog.machine.values.renames import json_names
-from raftlog.machine.values.type_tree import fits_msgspec, is_native, type_tree, zone_named
+from raftlog.machine.values.type_tree import UnknownZone, fits_msgspec, is_native, type_tree, zone_named
+from raftlog.util.text import describe_error
 
 MAX_JSON_DEPTH: Final = 64
 TYPE_KEY: Final = "$type"
@@ -155,6 +158,8 @@ def own_encoder(annotation: Any, use: Use) -> Callable[[Any], bytes] | None:
 
 def codec_of(node: shapes.Type, use: Use) -> Codec:
     """Return the codec for the values of a type tree."""
+    if (converted := conversion_of(node)) is not None:
+        return _Converted(converted, use)
     node = unwrapped(node)
     kinds: Sequence[tuple[Any, Callable[[Any, Use], Codec]]] = (
         (ModelType, _Model), (OBJECT_TYPES, _Record), (shapes.UnionType, UnionCodec), (shapes.DictType, _Dict),
@@ -432,6 +437,55 @@ class UnionCodec(Codec):
             except ValueError as error:
                 errors.append(error)
         raise errors[0] if errors else Mismatch(f"Expected `{self.name}`, got `{name:.60}`")
+
+
+class _Converted(Codec):
+    """Writes the new type in a wrapper, and reads both types."""
+
+    def __init__(self, node: Converted, use: Use) -> None:
+        super().__init__(node, use)
+        self.wire, self._node = (dict,), node
+        self._new, self._former = codec_of(node.type, use), codec_of(node.former, use)
+        self._start = converted_start(node)
+
+    def plain(self, value: Any) -> Any:
+        return {TYPE_KEY: self._node.name, "value": [self._new.plain(value)]}
+
+    def decode(self, data: Any) -> Any:
+        content = bytes(data)
+        if content.startswith(self._start):
+            return self._new.decode(Raw(content[len(self._start) :]))
+        if data == _NIL and type(None) in self.classes:
+            return None
+        # A former type such as `Any` would take the wrapper of a renamed function for a value.
+        if (name := conversion_in(content)) and not conversion_of(self._node.former):
+            raise Mismatch(
+                f"The value was converted by {name[1:]:.60}(), which ConvertedFrom must still name"
+            )
+        former = self._former.decode(data)
+        try:
+            # The caller gets what a later decoding of the new bytes will give, which also checks the type.
+            return self._new.decode(Raw(self._new.encode(self._node.convert(former))))
+        except MemoryError, OSError, RecursionError, UnknownZone:  # other hosts may succeed
+            raise
+        except Exception as error:  # noqa: BLE001 - the user's function
+            raise Mismatch(
+                f"{self._node.name[1:]}() cannot convert the value: {describe_error(error)}"
+            ) from None
+
+
+def converted_start(node: Converted) -> bytes:
+    """Return the bytes that precede each encoded value of a converted type."""
+    return _WRAPPER_START + encode(node.name) + encode("value") + array_head(1)
+
+
+def conversion_in(data: Any) -> str:
+    """Return the name in the wrapper of a converted value, or "" for any other encoded value."""
+    if memoryview(data)[: len(_WRAPPER_START)] == _WRAPPER_START:
+        with suppress(ValueError):
+            if (name := _decode_text(_split_map(data)[TYPE_KEY])).startswith(CONVERTED_PREFIX):
+                return name
+    return ""
 
 
 class _Field:

@@ -6,7 +6,7 @@ and after a rename read each other's data without a conversion.
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import Annotated, Any, ClassVar, get_args, get_origin
+from typing import Annotated, Any, ClassVar, NewType, TypeVar, get_args, get_origin
 
 from msgspec import inspect as shapes
 
@@ -45,7 +45,7 @@ class RenamedFrom:
         self.in_json = in_json
         if not all(type(name) is str and name for name in self.names):
             raise TypeError(
-                "RenamedFrom takes the former names as strings. To change a type, write a migration "
+                "RenamedFrom takes the former names as strings. To change a type, add ConvertedFrom "
                 "(`raftlog docs class-upgrades`)"
             )
         RenamedFrom.is_used = True
@@ -90,7 +90,7 @@ def renames_in(hints: Mapping[str, Any], taken: Mapping[str, str] | None = None)
     renames, owners = dict[str, RenamedFrom](), {name: name for name in hints} | dict(taken or {})
     for name, hint in hints.items() if RenamedFrom.is_used else ():
         plain, rename = split_rename(hint)
-        if any(_renames_within(plain, ())):
+        if any(marks_within(plain, RenamedFrom)):
             raise InvalidRename(
                 f"{name} has RenamedFrom inside its type, or twice: annotate the whole type once, as in "
                 '`Annotated[int | None, RenamedFrom("first_name", "second_name")]`'
@@ -127,15 +127,19 @@ def with_rename(hint: Any, rename: RenamedFrom | None) -> Any:
     return hint if rename is None else Annotated[hint, rename]
 
 
-def _renames_within(hint: Any, aliases: tuple[Any, ...]) -> Iterator[RenamedFrom]:
-    """Yield each `RenamedFrom` in an annotation, except those in the fields of its classes."""
-    if isinstance(hint, RenamedFrom):
+def marks_within[T](hint: Any, kind: type[T], aliases: tuple[Any, ...] = ()) -> Iterator[T]:
+    """Yield the metadata of one kind in an annotation, except that in the fields of its classes."""
+    if isinstance(hint, kind):
         yield hint
+    if isinstance(hint, NewType | TypeVar):
+        yield from marks_within(
+            hint.__supertype__ if isinstance(hint, NewType) else hint.__bound__, kind, aliases
+        )
     if type(alias := get_origin(hint) or hint).__name__ == "TypeAliasType" and alias not in aliases:
         with suppress(NameError):  # `type_tree` reports the alias
-            yield from _renames_within(alias.__value__, (*aliases, alias))
+            yield from marks_within(alias.__value__, kind, (*aliases, alias))
     for part in get_args(hint):
-        yield from _renames_within(part, aliases)
+        yield from marks_within(part, kind, aliases)
 
 
 class StoredKeys:

@@ -24,6 +24,7 @@ from msgspec import NODEFAULT
 from msgspec import inspect as shapes
 
 from raftlog.machine.values import models
+from raftlog.machine.values.conversions import Converted, ConvertedFrom, conversion_of, former_type
 from raftlog.machine.values.nodes import (
     OBJECT_TYPES,
     SET_TYPES,
@@ -40,7 +41,7 @@ from raftlog.machine.values.nodes import (
     unwrapped,
     walk_type,
 )
-from raftlog.machine.values.renames import InvalidRename, RenamedField, RenamedFrom, renames_in
+from raftlog.machine.values.renames import InvalidRename, RenamedField, RenamedFrom, marks_within, renames_in
 from raftlog.util.annotations import hints_of
 
 OPAQUE = "has no concrete type: name the exact type, or use Any for JSON values"
@@ -49,6 +50,7 @@ RECURSIVE = (
 )
 RECURSIVE_ALIAS = f"uses a type alias that {RECURSIVE}; for JSON values, use Any"
 WIDE_LIMIT = "has a limit that no signed integer of 64 bits holds: write at most le=2**63 - 1, and at least ge=-(2**63)"
+CONVERTED_KEY = "has ConvertedFrom in its keys or members, of which two might become one: write a migration"
 BORROWED = "would point into the log's own bytes: use bytes"
 CUSTOM = (
     "is not a type that can be encoded: use a dataclass, a pydantic model, a msgspec.Struct, a NamedTuple, a TypedDict "
@@ -183,7 +185,7 @@ def _native_tree(annotation: Any) -> shapes.Type | None:
         root = shapes.type_info(annotation)
     except TypeError, NameError, ValueError, RecursionError:
         return None
-    if not is_safe(root, ()):
+    if not is_safe(root, ()) or _has_conversion(annotation, root):
         return None
     try:
         for node in walk_type(root):
@@ -195,6 +197,15 @@ def _native_tree(annotation: Any) -> shapes.Type | None:
         _native_trees.clear()
     _native_trees[id(annotation)] = annotation, root
     return root
+
+
+def _has_conversion(annotation: Any, root: shapes.Type) -> bool:
+    """Return whether an annotation or a class in it has `ConvertedFrom`, which msgspec's tree does not show."""
+    if not ConvertedFrom.is_used:
+        return False
+    classes = (node.cls for node in walk_type(root) if isinstance(node, OBJECT_TYPES))
+    hints = (annotation, *(hint for cls in classes for hint in _hints(cls).values()))
+    return any(any(marks_within(hint, ConvertedFrom)) for hint in hints)
 
 
 def _apply_renames(node: shapes.Type) -> shapes.Type:
@@ -218,7 +229,7 @@ def _apply_renames(node: shapes.Type) -> shapes.Type:
             field.default,
             field.default_factory,
             json_name=field.encode_name,
-            former_json_names=rename.json_names,
+            former_json_names=() if is_converted(field.type) else rename.json_names,
         )
 
     if renames:
@@ -228,6 +239,12 @@ def _apply_renames(node: shapes.Type) -> shapes.Type:
         if isinstance(node, ModelType):
             node.private = tuple(sorted(map(renamed, node.private), key=attrgetter("encode_name")))
     return node
+
+
+def is_converted(node: shapes.Type) -> bool:
+    """Return whether a type has a conversion of its values or their items, as opposed to one of an object's field."""
+    inner = () if isinstance(node, OBJECT_TYPES) else children(node)
+    return isinstance(node, Converted) or any(map(is_converted, inner))
 
 
 @cache
@@ -297,16 +314,41 @@ def _translate(annotation: Any, scope: _Scope) -> shapes.Type:
 
 def _annotated(annotation: Any, scope: _Scope) -> shapes.Type:
     base, *metadata = get_args(annotation)
+    if any(isinstance(item, ConvertedFrom) for item in metadata):
+        return _converted(base, metadata, scope)
     node = _translate(base, scope)
     if limits := [item for item in metadata if isinstance(item, msgspec.Meta)]:
         if isinstance(node, shapes.CollectionType | shapes.DictType):
             sized: Any = unwrapped(_by_msgspec(Annotated[(list[int], *limits)]))
             node = msgspec.structs.replace(node, min_length=sized.min_length, max_length=sized.max_length)
-        elif not has_node(node, (*OBJECT_TYPES, Validated, TextType, JsonType, MixedUnion)):
+        elif not has_node(node, (*OBJECT_TYPES, Validated, Converted, TextType, JsonType, MixedUnion)):
             node = _by_msgspec(annotation)
         else:
             _by_msgspec(Annotated[(object, *limits)])  # rejects everything except descriptions
     return Validated(node, annotation=annotation) if any(map(models.is_rule, metadata)) else node
+
+
+def _converted(base: Any, metadata: list[Any], scope: _Scope) -> shapes.Type:
+    """Return the tree of a type with `ConvertedFrom`. Each function converts to the type that the next one takes."""
+    conversions = [item for item in metadata if isinstance(item, ConvertedFrom)]
+    others = [item for item in metadata if not isinstance(item, ConvertedFrom)]
+    functions = [function for each in conversions for function in each.functions]
+    types = [_former_tree(function, scope) for function in functions]
+    types.append(_translate(Annotated[(base, *others)] if others else base, scope))
+    node = types[0]
+    for function, result in zip(functions, types[1:], strict=True):
+        node = Converted.of(result, node, function)
+    return node
+
+
+def _former_tree(function: Any, scope: _Scope) -> shapes.Type:
+    name = f"{function.__name__}()"
+    try:
+        if (former := former_type(function)) is None:
+            raise UnsupportedType("needs exactly one parameter, annotated with the former type")
+        return _translate(former, scope)
+    except (NameError, UnsupportedType) as error:
+        raise UnsupportedType(f"is converted by {name}, which cannot be used: {error}") from None
 
 
 def _union(annotation: Any, scope: _Scope) -> shapes.Type:
@@ -315,6 +357,8 @@ def _union(annotation: Any, scope: _Scope) -> shapes.Type:
         part for node in nodes for part in (node.types if isinstance(node, shapes.UnionType) else [node])
     ]
     classes = {cls for node in nodes for cls in classes_of(node)}
+    if any(map(conversion_of, nodes)) and sum(not isinstance(node, shapes.NoneType) for node in nodes) > 1:
+        raise UnsupportedType("has ConvertedFrom on one member of a union: annotate the whole union")
     if fits_msgspec(annotation):
         return nodes[0] if len(nodes) == 1 else shapes.UnionType(tuple(nodes))
     if len({cls.__name__ for cls in classes}) < len(classes):
@@ -340,6 +384,8 @@ def _container(annotation: Any, scope: _Scope) -> shapes.Type:
     else:
         parts[0] = shapes.StrType() if isinstance(parts[0], JsonType) else parts[0]
         node = shapes.DictType(parts[0], parts[-1])
+    if isinstance(node, (*SET_TYPES, shapes.DictType)) and has_node(parts[0], Converted):
+        raise UnsupportedType(CONVERTED_KEY)
     if isinstance(node, (*SET_TYPES, shapes.DictType)) and not _is_hashable(parts[0]):
         raise UnsupportedType(
             "has members or keys that are not hashable by value: use frozen classes or tuples"
@@ -381,7 +427,7 @@ def _leaf(annotation: Any, scope: _Scope) -> shapes.Type:
         case shapes.CustomType() if is_table(annotation):
             raise UnsupportedType(
                 "contains a Table, which can only be a whole attribute of a Machine: use a dict here, or one table "
-                "with tuples as keys"
+                "with tuples as keys. ConvertedFrom belongs on the type of the rows"
             )
         case shapes.CustomType(cls=cls) if cls is not object:
             raise UnsupportedType(f"({getattr(cls, '__name__', cls)}) {CUSTOM}{_replacement_of(cls)}")

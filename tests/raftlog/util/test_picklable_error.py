@@ -11,7 +11,8 @@ import pytest
 import jepsen_like
 import raftlog
 import statemachines
-from raftlog import CallFailed, MachineError, OutOfOrder
+from raftlog import CallFailed, MachineError
+from raftlog.extend import OutOfOrder
 from raftlog.machine.result import Refusal
 
 INSIDE = {"AbortStream", "AnswerBeside", "AnswerLater", "FailpointCrash", "RestartWanted"}

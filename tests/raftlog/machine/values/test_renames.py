@@ -121,7 +121,7 @@ def test_wrong_renames_of_attributes_parameters_and_errors_are_rejected() -> Non
             @command(errors=[Wrong])
             def pay(self) -> None: ...
 
-    with pytest.raises(TypeError, match="To change a type, write a migration"):
+    with pytest.raises(TypeError, match="To change a type, add ConvertedFrom"):
         RenamedFrom("price", float)
 
 

@@ -37,7 +37,7 @@ _HEADS = {
 _KNOWN_TO_PYDANTIC = tuple(_HEADS)[:5]
 _PLACES = ("parameter", "error", "event", "table", "attribute")
 """The names that the class itself has for values, in addition to the fields."""
-CHANGES = ("declared", "undeclared", "added", "removed", "retyped")
+CHANGES = ("declared", "undeclared", "added", "removed", "retyped", "converted")
 
 _MODULE = """
 import sys
@@ -49,7 +49,7 @@ from typing import Annotated, Literal, NamedTuple, NotRequired, TypedDict
 
 import attrs, msgspec, pydantic
 
-from raftlog import Context, Event, Machine, MachineError, RenamedFrom, Table, command, handler, query
+from raftlog import Context, ConvertedFrom, Event, Machine, MachineError, RenamedFrom, Table, command, handler, query
 
 {classes}
 
@@ -115,6 +115,8 @@ class Field:
     has_default: bool = False
     former: str = ""
     """The name that `RenamedFrom` declares."""
+    is_converted: bool = False
+    """Whether `ConvertedFrom` has put the former value into a list. The content is that of the former value."""
 
     def declaration(self, annotation: str) -> str:
         renamed = f'Annotated[{annotation}, RenamedFrom("{self.former}")]'
@@ -163,6 +165,7 @@ class Release:
             case Record():
                 given = [field for field in kind.fields if not field.has_default or random.random() < 0.8]
                 fields = {field.name: self.generate(random, field.type) for field in given}
+                fields |= {field.name: [fields[field.name]] for field in given if field.is_converted}
                 return getattr(self.module, kind.name)(**fields)
 
     def content(self, value: Any, kind: Type | None = None) -> Any:
@@ -175,7 +178,11 @@ class Release:
             case Record():
                 get = value.get if kind.kind == "TypedDict" else lambda name: getattr(value, name)
                 present = [field for field in kind.fields if get(field.name) is not None]
-                return {field.number: self.content(get(field.name), field.type) for field in present}
+                values = (get(each.name)[0] if each.is_converted else get(each.name) for each in present)
+                return {
+                    field.number: self.content(item, field.type)
+                    for field, item in zip(present, values, strict=True)
+                }
 
     def known_part(self, content: Any, kind: Type | None = None) -> Any:
         """Return a content without the fields that this release lacks."""
@@ -228,6 +235,8 @@ def release_pair(folder: Path, seed: int, changes: tuple[str, ...]) -> tuple[Rel
                     added.append(new_field(random.choice(list(_SCALARS)), has_default=True))
                 case "retyped":
                     field = replace(field, type=random.choice(["int", "float", "str", Box("list", "int")]))
+                case "converted":
+                    field = replace(field, is_converted=True)
                 case "removed":
                     continue
             fields.append(field)
@@ -235,7 +244,7 @@ def release_pair(folder: Path, seed: int, changes: tuple[str, ...]) -> tuple[Rel
 
     top = successor = new_record("Top", 2, tuple(_HEADS))
     places = {place: new_field("") for place in _PLACES}
-    share = 0.6 if changes == ("declared",) else 0.2
+    share = 0.6 if len(changes) == 1 else 0.2
     while successor == top:
         successor = changed(top, share)
     renames = [change for change in changes if change in ("declared", "undeclared")]
@@ -257,13 +266,17 @@ def _classes(kind: Type) -> list[str]:
     """Return the source of the classes in a type, the innermost first."""
     if not isinstance(kind, Record):
         return [] if isinstance(kind, str) else _classes(kind.item)
-    lines = [_HEADS[kind.kind].format(kind.name)]
+    lines, functions = [_HEADS[kind.kind].format(kind.name)], []
     for field in kind.fields:
         annotation = _annotation(field.type)
+        if field.is_converted:
+            functions.append(f"def to_list_{field.number}(value: {annotation}): return [value]")
+            annotation = f"Annotated[list[{annotation}], ConvertedFrom(to_list_{field.number})]"
         if not field.has_default:
             lines.append(field.declaration(annotation))
         elif kind.kind == "TypedDict":
             lines.append(field.declaration(f"NotRequired[{annotation}]"))
         else:
             lines.append(f"{field.declaration(f'{annotation} | None')} = None")
-    return [*(source for field in kind.fields for source in _classes(field.type)), "\n    ".join(lines)]
+    inner = (source for field in kind.fields for source in _classes(field.type))
+    return [*inner, *functions, "\n    ".join(lines)]

@@ -159,7 +159,7 @@ def _applier_of(host) -> Applier:
     return host.node.replica(META_GROUP).applier
 
 
-def deploy_and_go_back(old: Release, new: Release, seed: int) -> list[Exception]:
+def deploy_and_go_back(old: Release, new: Release, seed: int, *, must_cross: bool = False) -> list[Exception]:
     """Check all crossings, and return the rejections."""
 
     async def scenario(world) -> list[Exception]:
@@ -169,6 +169,8 @@ def deploy_and_go_back(old: Release, new: Release, seed: int) -> list[Exception]
             crossings = Crossings(world, client, old, new, seed)
             if await crossings.cross(new):
                 await crossings.cross(old)
+            else:
+                assert not must_cross, crossings.rejections[-1]
             return crossings.rejections
 
     return run_cluster(scenario, seed=seed, machine=old.machine)
@@ -177,6 +179,13 @@ def deploy_and_go_back(old: Release, new: Release, seed: int) -> list[Exception]
 @pytest.mark.parametrize("seed", few(range(100), 0, sample=1))
 def test_a_declared_rename_rejects_nothing(tmp_path, seed: int) -> None:
     assert deploy_and_go_back(*release_pair(tmp_path, seed, ("declared",)), seed) == []
+
+
+@pytest.mark.parametrize("seed", few(range(100), 0, sample=1))
+def test_a_declared_conversion_rejects_only_what_would_have_to_be_converted_back(tmp_path, seed: int) -> None:
+    rejections = deploy_and_go_back(*release_pair(tmp_path, seed, ("converted",)), seed, must_cross=True)
+    reasons = "nothing converts back", "cannot represent the new type", "ConvertedFrom", "could not restore"
+    assert [each for each in rejections if not any(reason in str(each) for reason in reasons)] == []
 
 
 @pytest.mark.parametrize("seed", few(range(300), 0, sample=2))

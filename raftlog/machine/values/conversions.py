@@ -1,0 +1,103 @@
+"""`ConvertedFrom`: gives a value a new type, and names the function that converts the values of the former type.
+
+A value of the new type is encoded like a wrapped member of a union: `{"$type": "#function", "value": [...]}`. Any other
+bytes have the former type, and decoding converts them. So a value says by itself whether it has been converted, in a
+row as in a timer or the call of an old client.
+"""
+
+import inspect
+from collections.abc import Callable
+from typing import Any, ClassVar, Final
+
+from msgspec import inspect as shapes
+
+from raftlog.util.annotations import hints_of, signature_of
+
+CONVERTED_PREFIX: Final = "#"
+"""Begins the name in the wrapper of a converted value. No class has such a name."""
+
+
+class ConvertedFrom:
+    """Declares that a value had another type, and names the function that converts it. The release needs no migration.
+
+    The function takes one argument, whose annotation is the former type. It converts the state when the release takes
+    over. It also converts pending timers, events, remembered results and the calls of old Python clients, and the
+    results that a new client gets from old nodes. None stays None if the new type allows that. The function must be
+    deterministic. If it raises, the release or the call is rejected.
+
+    Nothing converts a value back. So a client of the previous release is rejected where it would get such a value, a
+    new client cannot send the value before the deployment, and going back is rejected once the state has the value.
+    JSON has only the new type, and no former name: also rename a field whose unit changes.
+
+    Keep the annotation and the function's name, which is stored with each value. The keys of dicts and tables, the
+    members of sets, and shard keys cannot be converted.
+
+    Args:
+        first: converts from the first type.
+        later: a further function for each later change, which takes what the previous function returns.
+
+    Example:
+        def from_cents(cents: int) -> Decimal:
+            return Decimal(cents) / 100
+
+        @dataclass
+        class Line:
+            price: Annotated[Decimal, ConvertedFrom(from_cents)]
+    """
+
+    is_used: ClassVar[bool] = False
+    """Whether the process has evaluated such an annotation. Until then, no class needs to be searched."""
+
+    def __init__(self, first: Callable[[Any], Any], /, *later: Callable[[Any], Any]) -> None:
+        self.functions = (first, *later)
+        for function in self.functions:
+            if not inspect.isfunction(function) or not function.__name__.isidentifier():
+                raise TypeError(
+                    f"ConvertedFrom takes functions whose parameter is annotated with the former type, not "
+                    f"{function!r}: write one like `def from_cents(cents: int) -> Decimal`"
+                )
+        if len({function.__name__ for function in self.functions}) < len(self.functions):
+            raise TypeError(f"{self} has two functions of one name: the name is stored, so rename the last")
+        ConvertedFrom.is_used = True
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, ConvertedFrom) and self.functions == other.functions
+
+    def __hash__(self) -> int:
+        return hash(self.functions)
+
+    def __repr__(self) -> str:
+        return f"ConvertedFrom({', '.join(function.__name__ for function in self.functions)})"
+
+
+def former_type(function: Callable[[Any], Any]) -> Any:
+    """Return the annotation of a conversion's only parameter, or None if it has no such thing. Raises NameError."""
+    names = list(signature_of(function).parameters)
+    return hints_of(function, include_extras=True).get(names[0]) if len(names) == 1 else None
+
+
+class Converted(shapes.Metadata, kw_only=True):
+    """A type with `ConvertedFrom`. Only the encoding has the former type; all values in memory have the new type."""
+
+    former: shapes.Type
+    convert: Callable[[Any], Any]
+    wrapped: shapes.NamedTupleType
+    """Describes the content of the wrapper, and has the wrapper's name."""
+
+    @classmethod
+    def of(cls, node: shapes.Type, former: shapes.Type, convert: Callable[[Any], Any]) -> Converted:
+        content = type(CONVERTED_PREFIX + convert.__name__, (tuple,), {})
+        wrapped = shapes.NamedTupleType(content, (shapes.Field("value", "value", node),))
+        return cls(node, former=former, convert=convert, wrapped=wrapped)
+
+    @property
+    def name(self) -> str:
+        """The name in the wrapper."""
+        return self.wrapped.cls.__name__
+
+
+def conversion_of(node: shapes.Type) -> Converted | None:
+    """Return the conversion of a type's own values, as opposed to their parts."""
+    while isinstance(node, shapes.Metadata) and not isinstance(node, Converted):
+        node = node.type
+    return node if isinstance(node, Converted) else None

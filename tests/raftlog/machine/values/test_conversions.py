@@ -1,0 +1,283 @@
+"""`ConvertedFrom` converts each value of the former type exactly once, or the value is rejected."""
+
+import itertools
+import re
+from dataclasses import dataclass
+from decimal import Decimal
+from enum import IntEnum
+from typing import Annotated, Any, Literal, NewType
+
+import msgspec
+import pydantic
+import pytest
+
+from raftlog import (
+    ConvertedFrom,
+    Machine,
+    RenamedFrom,
+    Table,
+    check_upgrade,
+    command,
+    encode_call,
+    query,
+)
+from raftlog.machine.call_layout import compare, outline_of, why_misread
+from raftlog.machine.json_calls import read_arguments, result_form
+from raftlog.machine.saving.stream_format import SnapshotRefused
+from raftlog.machine.serialization import MachineRefused
+from raftlog.machine.state_kinds import unwrapped_machine
+from raftlog.machine.taking_over.takeover import StateLost
+from raftlog.machine.values.codec import RESULTS, STATE, decoder, own_encoder
+from raftlog.machine.values.type_tree import type_tree
+from tests.raftlog.machine.taking_over.support import NarrowerRow, Row, deployed, shop, take_over
+from tests.support.logs import Log
+
+
+def to_cents(euros: int) -> int:
+    return euros * 100
+
+
+def to_decimal(cents: int) -> Decimal:
+    return Decimal(cents) / 100
+
+
+def to_text(value: Any) -> str:
+    return str(value)
+
+
+def to_item(row: NarrowerRow) -> str:
+    return row.item
+
+
+def to_pairs(values: dict[str, int]) -> list[tuple[str, int]]:
+    return list(values.items())
+
+
+def to_inverse(number: int) -> float:
+    return 1 / number
+
+
+def to_wrong_type(number: int) -> int:
+    return str(number)
+
+
+def to_sum(first: int, second: int) -> int:
+    return first + second
+
+
+_serials = itertools.count()
+
+
+def to_next_serial(number: int) -> int:
+    return next(_serials)
+
+
+Cents = Annotated[int, ConvertedFrom(to_cents)]
+Money = Annotated[Decimal, ConvertedFrom(to_cents, to_decimal)]
+type CentsAlias = Cents
+
+
+def converted(old: Any, value: Any, new: Any, *later: Any) -> Any:
+    """Return what an attribute holds after releases with these annotations."""
+    log = Log()
+    applier = deployed(shop(value=(old, lambda: value)), log)
+    for annotation in new, *later:
+        machine = shop(value=(annotation, Table if isinstance(value, Table) else lambda: None))
+        result = unwrapped_machine(take_over(applier, machine).state.machine).value
+        result = Table(result.items()) if isinstance(result, Table) else result
+        applier = deployed(shop(value=(annotation, lambda: result)), Log())  # noqa: B023
+    return result
+
+
+@pytest.mark.parametrize(
+    "old, value, new, expected",
+    [
+        (int, 25, Cents, 2500),
+        (int, 25, CentsAlias, 2500),
+        (int, 25, NewType("Price", Cents), 2500),
+        (int, 25, Money, Decimal(25)),
+        (Cents, 2550, Money, Decimal("25.5")),
+        (int | None, 25, Cents | None, 2500),
+        (list[int | None], [None, 1], list[Cents | None], [None, 100]),
+        (dict[str, int], {"a": 1, "b": 2}, dict[str, Cents], {"a": 100, "b": 200}),
+        (dict[str, int], {"a": 1}, Annotated[list[tuple[str, int]], ConvertedFrom(to_pairs)], [("a", 1)]),
+        (Any, {"a": 1}, Annotated[str, ConvertedFrom(to_text)], "{'a': 1}"),
+    ],
+)
+def test_an_attribute_is_converted_once(old, value, new, expected) -> None:
+    assert converted(old, value, new) == expected
+    assert converted(old, value, new, new) == expected
+
+
+def test_the_rows_of_a_table_are_converted_once() -> None:
+    table = Table[str, Cents]
+    assert dict(converted(Table[str, int], Table({"a": 1}), table, table).items()) == {"a": 100}
+
+
+class Size(IntEnum):
+    SMALL = 1
+    LARGE = 2
+
+
+Renumbered = IntEnum("Size", {"LARGE": 1, "SMALL": 2})
+
+
+def to_size(name: str):
+    return Size[name]
+
+
+@pytest.mark.parametrize(
+    "old, value, new, problem",
+    [
+        (
+            int,
+            0,
+            Annotated[float, ConvertedFrom(to_inverse)],
+            "to_inverse() cannot convert the value: ZeroDiv",
+        ),
+        (int, 1, Annotated[int, ConvertedFrom(to_wrong_type)], "to_wrong_type() cannot convert the value"),
+        (int, 1, Annotated[int, ConvertedFrom(to_next_serial)], "two calls give different values"),
+        (str, "1", Cents, "could not restore"),
+        (Cents, 1, int, "could not restore"),
+        (Cents, 1, Any, "result of to_cents() would be read as another type"),
+        (
+            Cents,
+            1,
+            Annotated[str, ConvertedFrom(to_text)],
+            "converted by to_cents(), which ConvertedFrom must",
+        ),
+        (
+            Annotated[Size, ConvertedFrom(to_size)],
+            1,
+            Annotated[Renumbered, ConvertedFrom(to_size)],
+            "Size.SMALL would turn into Size.LARGE",
+        ),
+    ],
+)
+def test_a_release_that_would_falsify_a_value_is_rejected(old, value, new, problem) -> None:
+    with pytest.raises((StateLost, SnapshotRefused), match=re.escape(problem)):
+        converted(old, value, new)
+
+
+def test_a_field_that_the_former_type_omits_counts_as_dropped() -> None:
+    applier = deployed(shop(value=(Row, lambda: Row("tea", 2))), Log())
+    new = shop(value=(Annotated[str, ConvertedFrom(to_item)], str))
+    assert take_over(applier, new).dropped == ["Shop.value.count"]
+
+
+def test_a_class_that_gains_a_set_keeps_its_literals() -> None:
+    @dataclass
+    class Old:
+        mode: Literal["auto"] | str = "auto"
+
+    @dataclass
+    class New(Old):
+        tags: frozenset[str] = frozenset()
+
+    assert converted(Old, Old("manual"), New) == New("manual")
+
+
+@pytest.mark.parametrize(
+    "annotation, problem",
+    [
+        (dict[Cents, int], "ConvertedFrom in its keys"),
+        (set[tuple[Cents, int]], "ConvertedFrom in its keys"),
+        (Table[Cents, int], "ConvertedFrom in its keys"),
+        (Annotated[Table[str, int], ConvertedFrom(to_cents)], "belongs on the type of the rows"),
+        (Cents | str, "annotate the whole union"),
+        (Annotated[int, ConvertedFrom(to_sum)], "exactly one parameter"),
+    ],
+)
+def test_a_misplaced_conversion_is_rejected_with_its_class(annotation, problem) -> None:
+    with pytest.raises(MachineRefused, match=problem):
+        shop(value=(annotation, dict))
+
+
+@pytest.mark.parametrize("functions", [(Decimal,), (lambda value: value,), (to_cents, to_cents)])
+def test_a_conversion_needs_functions_with_distinct_names(functions) -> None:
+    with pytest.raises(TypeError, match="ConvertedFrom"):
+        ConvertedFrom(*functions)
+
+
+def test_a_shard_key_cannot_be_converted() -> None:
+    with pytest.raises(MachineRefused, match="a shard key must keep its type"):
+
+        class Bank(Machine):
+            @command(shard_by="account")
+            def close(self, account: Cents) -> None: ...
+
+
+class OldTill(Machine):
+    name = "Till"
+    total: int = 0
+
+    @command
+    def pay(self, price: int) -> int:
+        self.total += price
+        return self.total
+
+    @query
+    def get(self) -> int:
+        return self.total
+
+
+class Line(pydantic.BaseModel):
+    cents: Annotated[Cents, RenamedFrom("euros")]
+
+
+class Till(Machine):
+    total: Cents = 0
+
+    @command
+    def pay(self, price: Cents) -> Cents:
+        self.total += price
+        return self.total
+
+    @command
+    def share(self, among: Annotated[float, ConvertedFrom(to_inverse)]) -> None:
+        self.total = int(self.total * among)
+
+    @query
+    def get(self) -> Cents:
+        return self.total
+
+    @query
+    def echo(self, line: Line) -> Line:
+        return line
+
+
+def test_a_call_is_converted_only_if_it_has_the_former_type() -> None:
+    assert Till.pay.call.decode(encode_call(OldTill.pay, 2)).price == 200
+    assert Till.pay.call.decode(encode_call(Till.pay, 2)).price == 2
+    assert Till.pay.call.decode_result(OldTill.pay.call.encode_result(2)) == 200
+    assert Till.pay.call.decode_result(Till.pay.call.encode_result(2)) == 2
+
+
+def test_a_call_that_the_function_rejects_is_malformed() -> None:
+    assert "ZeroDivisionError" in Till().check(msgspec.msgpack.encode(["share", 0]))
+
+
+def test_json_has_only_the_new_type_and_name() -> None:
+    assert read_arguments(Till.pay, b'{"price": 2}') == (2,)
+    assert result_form(Till.echo).write(Line(cents=2)) == {"cents": 2}
+    with pytest.raises(ValueError, match=r"cents|euros"):
+        read_arguments(Till.echo, b'{"line": {"euros": 2}}')
+
+
+@pytest.mark.filterwarnings("ignore:Till.share is new")
+def test_check_upgrade_does_not_compare_converted_values() -> None:
+    check_upgrade(OldTill, Till)
+
+
+def test_a_reader_of_any_value_does_not_get_a_wrapper() -> None:
+    new = Annotated[str, ConvertedFrom(to_text)]
+    old_outline, new_outline = (outline_of(type_tree(each), "result") for each in (Any, new))
+    reasons = [(each, compare(each, old_outline, "").reason) for each in (old_outline, new_outline)]
+    assert why_misread(own_encoder(new, RESULTS)("text"), reasons) == reasons[1][1] != ""
+    assert why_misread(msgspec.msgpack.encode({"a": 1}), reasons) == ""
+
+
+def test_the_encoding_of_a_converted_value_is_stable() -> None:
+    data = msgspec.msgpack.encode({"$type": "#to_decimal", "value": ["2.5"]})
+    assert own_encoder(Money, STATE)(Decimal("2.5")) == data
+    assert decoder(Money, STATE)(data) == Decimal("2.5")
