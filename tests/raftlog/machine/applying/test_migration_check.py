@@ -2,11 +2,12 @@
 
 from dataclasses import make_dataclass
 from functools import partial
+from typing import Annotated
 from uuid import UUID, uuid4
 
 import pytest
 
-from raftlog import Machine, MachineRefused, Table
+from raftlog import Machine, MachineRefused, RenamedFrom, Table
 from raftlog.core.versions import LEVEL
 from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.past.levels import RELEASE_0_6
@@ -119,6 +120,25 @@ def test_an_attribute_that_is_read_needs_no_approval(form):
         self.total = str(sum(before.sold for _ in range(2)))
 
     assert migrated(form, convert, sold=(), total=(str, str)).total == "10"
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+def test_an_attribute_whose_key_changes_is_copied_together_with_an_unchanged_attribute(atomic):
+    class Old(Machine, atomic=atomic):
+        name = "Shop"
+        visits: int = 0
+        total: Annotated[int, RenamedFrom("sold")] = 0
+
+    class Shop(Machine, predecessor=Old, atomic=atomic):
+        version = 2
+        visits: int = 0
+        total: int = 0
+
+    versions = ClassVersions(Shop)
+    old = versions.new_machine(1)
+    old.visits, old.total = 3, 5
+    new = versions.migrate(old, 2, LEVEL)
+    assert (new.visits, new.total) == (3, 5)
 
 
 def test_drops_needs_a_predecessor():
