@@ -141,6 +141,28 @@ def test_an_attribute_whose_key_changes_is_copied_together_with_an_unchanged_att
     assert (new.visits, new.total) == (3, 5)
 
 
+def test_a_method_with_the_name_of_a_removed_attribute_does_not_count_as_a_read():
+    class Old(Machine):
+        name = "Shop"
+        sold: int = 0
+
+    class Shop(Machine, predecessor=Old):
+        version = 2
+        total: int = 0
+
+        def sold(self) -> int:
+            return 0
+
+        def migrate(self, old: Old) -> None:
+            self.total = self.sold()
+
+    versions = ClassVersions(Shop)
+    old = versions.new_machine(1)
+    old.sold = 5
+    with pytest.raises(MachineRefused, match=r"Shop\.sold would be lost"):
+        versions.migrate(old, 2, LEVEL)
+
+
 def test_drops_needs_a_predecessor():
     with pytest.raises(MachineRefused, match="name its `predecessor`"):
         type("Shop", (Machine,), {}, drops=["sold"])
