@@ -163,6 +163,28 @@ def test_a_method_with_the_name_of_a_removed_attribute_does_not_count_as_a_read(
         versions.migrate(old, 2, LEVEL)
 
 
+def test_a_later_migration_does_not_inherit_an_approval():
+    class First(Machine):
+        name = "Shop"
+        sold: int = 0
+
+    class Second(Machine, predecessor=First, drops=["sold"]):
+        name, version = "Shop", 2
+
+    class Third(Second, predecessor=Second):
+        name, version = "Shop", 3
+        sold: int = 0
+
+    class Shop(Second, predecessor=Third):
+        version = 4
+
+    versions = ClassVersions(Shop)
+    old = versions.new_machine(3)
+    old.sold = 5
+    with pytest.raises(MachineRefused, match=r"Shop\.sold would be lost"):
+        versions.migrate(old, 4, LEVEL)
+
+
 def test_drops_needs_a_predecessor():
     with pytest.raises(MachineRefused, match="name its `predecessor`"):
         type("Shop", (Machine,), {}, drops=["sold"])
