@@ -1,10 +1,11 @@
 """Switches remember what they have removed from calls."""
 
 from dataclasses import make_dataclass
+from typing import NamedTuple
 
 from raftlog import Machine, command
 from raftlog.core.deployment import Deployment
-from raftlog.machine.call_history import call_history, removed_paths
+from raftlog.machine.call_history import call_history, removed_paths, replaced_paths
 from raftlog.machine.command_catalog import encode_catalog
 from tests.support.codes import code_named
 
@@ -49,3 +50,33 @@ def test_a_field_that_may_have_been_renamed_does_not_count_as_removed() -> None:
     assert removed_after("ab", "ac") == ""
     assert removed_after("ab", "a", "ab-2", "ac") == ""
     assert removed_after("ac", catalog=encode_catalog(till_with("ab"))) == ""
+
+
+def till_returning(receipt: type) -> type[Machine]:
+    class Till(Machine):
+        @command
+        def pay(self) -> receipt: ...
+
+    return Till
+
+
+def deployment_after(*machines: type[Machine]) -> Deployment | None:
+    """Deploy each class as a new code."""
+    deployment = None
+    for index, machine in enumerate(machines, 1):
+        code = code_named(f"Till{index}")
+        deployment = Deployment(code, index, 0, names=call_history(machine, code, deployment, b""))
+    return deployment
+
+
+def test_a_result_whose_fields_have_moved_counts_as_replaced() -> None:
+    class Receipt(NamedTuple):
+        net: int
+        tax: int
+
+    class Swapped(NamedTuple):
+        tax: int
+        net: int
+
+    deployment = deployment_after(till_returning(Receipt), till_returning(Swapped))
+    assert replaced_paths(deployment) == {"pay/result"}
