@@ -3,10 +3,13 @@
 from dataclasses import make_dataclass
 from typing import NamedTuple
 
-from raftlog import Machine, command
+import msgspec
+
+from raftlog import Machine, command, encode_call
 from raftlog.core.deployment import Deployment
-from raftlog.machine.call_history import call_history, removed_paths, replaced_paths
+from raftlog.machine.call_history import call_history, removed_paths, replaced_paths, would_misread
 from raftlog.machine.command_catalog import encode_catalog
+from raftlog.machine.result import Kind, Result
 from tests.support.codes import code_named
 
 
@@ -80,3 +83,19 @@ def test_a_result_whose_fields_have_moved_counts_as_replaced() -> None:
 
     deployment = deployment_after(till_returning(Receipt), till_returning(Swapped))
     assert replaced_paths(deployment) == {"pay/result"}
+
+
+def till_with_receipt(*fields: str) -> type[Machine]:
+    return till_returning(make_dataclass("Receipt", [(name, int) for name in fields]))
+
+
+def is_misread(receipt: dict[str, int], *machines: type[Machine]) -> bool:
+    """Return whether the last of the deployed classes would misread a remembered result."""
+    last, result = machines[-1], Result(Kind.OK, msgspec.msgpack.encode(receipt))
+    return would_misread(last(), deployment_after(*machines), encode_call(last.pay), result)
+
+
+def test_a_remembered_result_may_have_a_further_field_but_not_lack_a_required_field() -> None:
+    short, long = till_with_receipt("net"), till_with_receipt("net", "tax")
+    assert is_misread({"net": 5}, short, long)
+    assert not is_misread({"net": 5, "tax": 1}, long, short)
