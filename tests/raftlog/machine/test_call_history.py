@@ -99,3 +99,8 @@ def test_a_remembered_result_may_have_a_further_field_but_not_lack_a_required_fi
     short, long = till_with_receipt("net"), till_with_receipt("net", "tax")
     assert is_misread({"net": 5}, short, long)
     assert not is_misread({"net": 5, "tax": 1}, long, short)
+
+
+def test_the_outline_of_the_oldest_result_outlasts_the_limit_of_eras() -> None:
+    oldest, short, long = (till_with_receipt(*fields) for fields in (["sum"], ["net"], ["net", "tax"]))
+    assert is_misread({"sum": 5}, oldest, *[long, short] * 55)
