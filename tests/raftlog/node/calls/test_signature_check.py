@@ -23,6 +23,7 @@ from raftlog.server.front_end.own_node import OwnNode
 from raftlog.server.services.unary import CallRefused, Code, answer_call
 from tests.raftlog.node.deploying.support import deployer_of, restart, wait_until_in_force
 from tests.support.cluster import client_of, followers_of, leader_of, machine_of, run_cluster
+from tests.support.logs import sessionless
 from tests.support.polling import until
 
 
@@ -329,6 +330,32 @@ def test_a_caller_without_signatures_loses_no_replaced_field_during_a_switch(see
         await wait_until_in_force(first, second)
 
     run(scenario, seed)
+
+
+def test_a_command_that_waits_for_the_state_of_its_leader_loses_no_replaced_field(monkeypatch) -> None:
+    is_released = asyncio.Event()
+
+    async def restore_once_released(*arguments, restore=StateRestorer._restore, **keywords) -> None:
+        await is_released.wait()
+        await restore(*arguments, **keywords)
+
+    async def scenario(world) -> None:
+        await deploy(world, New)
+        await asyncio.gather(*(host.stop() for host in world.hosts))
+        monkeypatch.setattr(StateRestorer, "_restore", restore_once_released)
+        await asyncio.gather(*(host.start() for host in world.hosts))
+        await until(lambda: any(host.node.replica(META_GROUP).raft.leads for host in world.hosts), 30)
+        replica, results = leader_of(world).node.replica(META_GROUP), []
+        commands = [sessionless(msgspec.msgpack.encode(["pay", [{"id": 1, "memo": "thanks"}]]))]
+        commands = replica.signatures.stamp(commands, b"")
+        assert not replica.command_versions.rejections(commands), "the leader knows no replaced field yet"
+        replica.proposals.submit(commands, results.extend)
+        await asyncio.sleep(0.5)
+        is_released.set()
+        await until(lambda: results, 30)
+        assert machine_of(leader_of(world)).seen == {}
+
+    run(scenario)
 
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
