@@ -76,6 +76,17 @@ def test_a_migration_has_succeeded_once_every_replica_has_run_it(obstacle):
     assert has_succeeded is (not obstacle)
 
 
+def test_a_migration_has_not_succeeded_while_one_shard_awaits_it():
+    answers = deploying({}, groups=3)
+    for node in answers.values():
+        node.can.vocabulary = 2
+        for group in node.groups:
+            group.can.vocabulary = group.does.vocabulary = 2
+    assert described(answers)[0].endswith("every migration has succeeded")
+    answers["host:3"].groups[2].does.vocabulary = 1
+    assert "succeeded" not in described(answers)[0]
+
+
 def test_a_standby_says_how_much_it_has_converted():
     answers = deploying({"n3": "preparing"})
     answers["host:3"].groups[0].deployment.progress = "30% of the table orders"
