@@ -24,6 +24,8 @@ from raftlog.machine.calls import encode_call
 from raftlog.machine.code.stored_names import stored_names
 from raftlog.machine.event import Emitted
 from raftlog.machine.saving.stream_format import SnapshotRefused
+from raftlog.machine.stored_values.changes import Change, Kind
+from raftlog.machine.taking_over.losses import Losses
 from raftlog.machine.taking_over.takeover import StateLost, Takeover
 from statemachines.kv import KeyValue
 from tests.raftlog.machine.taking_over.support import (
@@ -584,6 +586,17 @@ def test_a_message_passes_if_its_type_only_grows(hint, value, place):
 def test_a_field_of_a_message_comes_and_goes(after, place):
     old = after_sending(Row, Row("tea", 9), place)
     assert take_over(old, with_message(after, None, place)).dropped == []
+
+
+def test_an_approval_does_not_cover_another_kind_of_loss_at_the_same_place():
+    losses = Losses(
+        accepts_loss=False, only_reads=False, approved=frozenset([Change(Kind.MISTYPED, "Shop.sold").digest])
+    )
+    losses.add(Change(Kind.MISTYPED, "Shop.sold"))
+    losses.check()
+    losses.add(Change(Kind.CHANGED, "Shop.sold"))
+    with pytest.raises(StateLost):
+        losses.check()
 
 
 def test_a_hook_must_not_change_the_argument_of_a_pending_timer():
