@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+import pytest
 import xxhash
 
 from raftlog import Machine
@@ -17,7 +18,7 @@ from raftlog.machine.saving.stream_format import StreamReader
 from raftlog.storage.snapshots.manifest import Manifest, SnapshotId, SnapshotPart
 from tests.raftlog.machine.taking_over.support import deployed, shop
 from tests.support.codes import code_named
-from tests.support.logs import Log, snapshot
+from tests.support.logs import Log, Replica, snapshot
 
 
 def findings_of(
@@ -48,3 +49,23 @@ def test_an_approval_leaves_the_other_losses_as_obstacles(tmp_path: Path) -> Non
         (Severity.DROPPED, sold.loss),
         (Severity.OBSTACLE, visits.loss),
     ]
+
+
+@pytest.mark.parametrize("is_corrected", [False, True])
+def test_a_migration_that_has_failed_in_the_cluster_is_tried_again(
+    tmp_path: Path, is_corrected: bool
+) -> None:
+    def release(*, fails: bool) -> type[Machine]:
+        class Shop(Machine, predecessor=shop()):
+            version = 2
+
+            def migrate(self, old: Machine) -> None:
+                if fails:
+                    raise ValueError("a typo")
+
+        return Shop
+
+    replica = Replica(release(fails=True))
+    replica.applier.apply(replica.log.rise(version=2))
+    [finding] = findings_of(replica.applier, release(fails=not is_corrected), tmp_path)
+    assert ("succeeds" if is_corrected else "would fail: ValueError: a typo") in finding.text
