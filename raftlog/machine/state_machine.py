@@ -601,8 +601,8 @@ class StateMachine(ABC):
     _state: ClassVar[ClassState | None] = None
     """The serializer of the annotated attributes; None if the class serializes its state itself."""
     _predecessor: ClassVar[type[StateMachine] | None] = None
-    _raftlog_drops: ClassVar[tuple[str, ...]] = ()
     """The previous version of the class, which runs until the cluster reaches this class's version."""
+    _raftlog_drops: ClassVar[tuple[str, ...]] = ()
 
     def __init_subclass__(
         cls,

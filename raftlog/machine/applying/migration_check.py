@@ -1,7 +1,7 @@
 """Fails a migration that forgets a value, or leaves an attribute with an initial value that varies."""
 
 import dis
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import pairwise
 from types import CodeType
 from typing import NamedTuple
@@ -22,7 +22,7 @@ class _Names(NamedTuple):
     assigned: set[str]
     """The attributes assigned as `self.name`. The state does not show an assignment that keeps the value."""
     read: set[str]
-    """The attributes read as `old.name`, where `old` is the first parameter of `migrate` or any of a helper."""
+    """The attributes read as `old.name`, in `migrate` or in a method to which it passes `old` by position."""
     mentioned: set[object]
     """All names and constants."""
 
@@ -116,16 +116,17 @@ def _filled(machine: StateMachine, names: list[str]) -> list[str]:
 
 
 def _names_in_migrate(cls: type[StateMachine]) -> _Names:
-    names, methods = _Names(set(), set(), set()), ["migrate"]
-    for method in methods:
+    names = _Names(set(), set(), set())
+    calls: list[tuple[str, tuple[int, ...]]] = [("migrate", (1,))]  # each with the positions that hold `old`
+    for method, positions in calls:
         for base in cls.__mro__:
             if (code := getattr(vars(base).get(method), "__code__", None)) is None or not code.co_argcount:
                 continue
-            parameters = code.co_varnames[1 : 2 if method == "migrate" else code.co_argcount]
+            parameters = [code.co_varnames[at] for at in positions if at < code.co_argcount]
             for part in _with_nested(code):
                 names.mentioned.update(part.co_names, part.co_consts)
-                steps = (step for step in dis.get_instructions(part) if step.opname not in _NO_OPS)
-                for load, step in pairwise(steps):
+                steps = [step for step in dis.get_instructions(part) if step.opname not in _NO_OPS]
+                for after, (load, step) in enumerate(pairwise(steps), 2):
                     # One instruction may load two variables.
                     variable = (
                         load.argval[-1] if isinstance(load.argval, tuple) and load.argval else load.argval
@@ -136,9 +137,32 @@ def _names_in_migrate(cls: type[StateMachine]) -> _Names:
                         continue
                     if step.opname == "STORE_ATTR":
                         names.assigned.add(step.argval)
-                    elif step.argval not in methods:
-                        methods.append(step.argval)
+                        continue
+                    arguments = enumerate(_plain_arguments(steps[after:]), 1)
+                    call = step.argval, tuple(at for at, name in arguments if name in parameters)
+                    if call not in calls:
+                        calls.append(call)
     return names
+
+
+def _plain_arguments(steps: Iterable[dis.Instruction]) -> list[str | None]:
+    """Return the variable that each argument of a call is, or None. `steps` follow the load of the called method.
+
+    The result is empty unless the call has only positional variables, attributes and constants.
+    """
+    arguments = list[str | None]()
+    for step in steps:
+        if step.opname == "CALL" and step.arg == len(arguments):
+            return arguments
+        if step.opname.startswith(("LOAD_FAST", "LOAD_DEREF")):
+            arguments += step.argval if isinstance(step.argval, tuple) else [step.argval]
+        elif step.opname in ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT", "LOAD_GLOBAL"):
+            arguments.append(None)
+        elif step.opname == "LOAD_ATTR" and arguments:
+            arguments[-1] = None
+        else:
+            break
+    return []
 
 
 def _with_nested(code: CodeType) -> Iterator[CodeType]:

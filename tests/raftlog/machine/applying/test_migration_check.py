@@ -10,6 +10,7 @@ import pytest
 from raftlog import Machine, MachineRefused, RenamedFrom, Table
 from raftlog.core.versions import LEVEL
 from raftlog.machine.applying.class_versions import ClassVersions
+from raftlog.machine.applying.migration_check import describe_unmentioned
 from raftlog.past.levels import RELEASE_0_6
 
 OldOrder, Order = (make_dataclass("Order", [("customer", str)]) for _ in range(2))
@@ -183,6 +184,37 @@ def test_a_later_migration_does_not_inherit_an_approval():
     old.sold = 5
     with pytest.raises(MachineRefused, match=r"Shop\.sold would be lost"):
         versions.migrate(old, 4, LEVEL)
+
+
+@pytest.mark.parametrize(
+    "migrate, is_read",
+    [
+        (lambda self, old: self.count(old, 1), True),
+        (lambda self, old: self.count_second(old.orders, old), True),
+        (lambda self, old: self.pass_on(1, old), True),
+        (lambda self, old: self.count(old.orders, old), False),
+        (lambda self, old: self.count_second(old, old.orders), False),
+        (lambda self, old: self.count(other=old, first=old.orders), False),
+    ],
+    ids=["first", "second", "nested", "a part as first", "a part as second", "keywords"],
+)
+def test_a_helper_reads_a_removed_attribute_only_if_it_gets_the_predecessor(migrate, is_read):
+    class Old(Machine):
+        name = "Shop"
+        sold: int = 0
+
+    class Helpers:
+        def count(self, first, other):
+            return first.sold
+
+        def count_second(self, other, second):
+            return second.sold
+
+        def pass_on(self, other, before):
+            return self.count(before, other)
+
+    shop = type("Shop", (Helpers, Machine), {"version": 2, "migrate": migrate}, predecessor=Old)
+    assert ("Shop.sold would be lost" in describe_unmentioned(shop)) is not is_read
 
 
 def test_drops_needs_a_predecessor():
