@@ -37,7 +37,7 @@ from raftlog.machine.taking_over.takeover import TakenOver
 from raftlog.node.applying.rounds import needs_another_round, pause_after_round
 from raftlog.node.codes import Helper, LocalHelper
 from raftlog.node.conditions import Notice
-from raftlog.node.deploying.takeover_check import MANUAL, Rejected, TakeoverCheck
+from raftlog.node.deploying.takeover_check import MANUAL, Rejected, TakeoverCheck, advise_return
 from raftlog.node.results.expected_results import ExpectedResults, OtherHistory
 from raftlog.node.state.replica_state import ReplicaState
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
@@ -292,8 +292,8 @@ class Standby:
             self._witness if self._witness in membership.voters else membership.voters[0]
         )
         return (
-            f"To keep that, start {(member and member.name) or 'this node'} with the previous release, and deploy "
-            f"again once it is ready. Or serve the new outcome with `raftlog accept` ({MANUAL})"
+            f"To keep that, {advise_return((member and member.name) or 'this node')}. Or serve the new outcome with "
+            f"`raftlog accept` ({MANUAL})"
         )
 
     def wake(self) -> None:

@@ -37,7 +37,7 @@ from raftlog.node.deploying.evidence import (
     is_complete,
     judge_replay,
 )
-from raftlog.node.deploying.takeover_check import MANUAL
+from raftlog.node.deploying.takeover_check import MANUAL, advise_return
 from raftlog.node.state.replica_state import ReplicaState
 from raftlog.transport.peer.connection_log import WARNING, OnEvent
 
@@ -447,8 +447,8 @@ class Switching:
         absent = "" if verdict.objectors else self._names(verdict.absent)
         return (
             f"a state that is known to be right: {self.doubt}. To keep what was acknowledged, "
-            f"{f'bring {absent} back, or ' if absent else ''}start {node} with the previous release, and deploy again "
-            f"once it is ready. Or serve the replay's outcome with `raftlog accept` ({MANUAL})"
+            f"{f'bring {absent} back, or ' if absent else ''}{advise_return(node)}. Or serve the replay's outcome "
+            f"with `raftlog accept` ({MANUAL})"
         )
 
     def _describe_wait(

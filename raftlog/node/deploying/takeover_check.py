@@ -93,3 +93,14 @@ class TakeoverCheck:
 def _forget(reference: weakref.ref[Takeover]) -> None:
     if (takeover := reference()) is not None:
         takeover.forget()
+
+
+def advise_return(node: str) -> str:
+    """Ask for one node that runs the code in force.
+
+    No node knows why another is down, so the advice names a second node while the first one restarts.
+    """
+    return (
+        f"start {node} with the previous release, and deploy again once it is ready. If you are already doing that "
+        "with another node, wait for that node: a majority with the previous release would take the cluster back"
+    )
