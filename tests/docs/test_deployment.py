@@ -1,6 +1,7 @@
 """Follows docs/deployment.md on one host, without systemd."""
 
 import re
+import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -23,3 +24,25 @@ def test_three_configured_nodes_form_a_cluster_with_mutual_tls(tmp_path: Path) -
             (tmp_path / f"n{n}.toml").write_text(hosts.localize(config))
             stack.enter_context(hosts.running(f"raftlog serve --config n{n}.toml"))
         assert hosts.run(*blocks("deployment#5-check-the-cluster", "sh")).split()[-1] == "hello"
+
+
+@pytest.mark.parametrize("failing", ["check-release", "may-stop", "nothing"])
+@pytest.mark.parametrize(
+    "section, update, count",
+    [
+        ("stop-and-restart-nodes", "systemctl stop", 3),
+        ("docker", "compose up", 3),
+        ("on-kubernetes", "apply", 1),
+    ],
+)
+def test_a_loop_updates_nodes_only_after_both_checks(section, update, count, failing) -> None:
+    (loop,) = (block for block in blocks(f"deployment#{section}", "sh") if "check-release" in block)
+    # Shell functions stand in for the programs. The overrides of `kubectl run` hold its check.
+    stand_in = f'{{ echo "$*"; case "$*" in docs*) ;; *{failing}*) return 1;; esac; }}'
+    functions = "".join(f"{program}() {stand_in}\n" for program in ("raftlog", "ssh", "docker", "kubectl"))
+    output = subprocess.run(
+        ["sh", "-c", functions + loop], capture_output=True, text=True, check=False
+    ).stdout
+    steps = re.findall(f"check-release|may-stop|{update}", output)
+    expected = ["check-release", *["may-stop", update] * count]
+    assert steps == (expected if failing == "nothing" else expected[: expected.index(failing) + 1])
