@@ -384,8 +384,10 @@ class ReplicaState:
 
     def _report_origin(self, now: Micros) -> None:
         """Tell the core if the history of the code that produced the state (`Origin`) has changed."""
-        origin = self._standby_origin if self.apply_queue.is_standby else self.apply_queue.origin
-        if origin is not self._origin:
+        is_standby = self.apply_queue.is_standby
+        origin = self._standby_origin if is_standby else self.apply_queue.origin
+        # A fetched snapshot resets the core's origin, and a standby restores nothing that would change its own.
+        if origin is not self._origin or (is_standby and origin is not self.raft.state.origin):
             self._origin, self._quarantine.origin_changed_at = origin, now
             self.raft.state_origin(origin, now)
 

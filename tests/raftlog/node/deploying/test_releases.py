@@ -19,6 +19,7 @@ from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.backup.restore import restore
 from raftlog.admin.values import LogRequest
 from raftlog.core.deployment import RELEASE, Code, Marked, Stage, record_in
+from raftlog.core.digests import STANDBY_CODE, UNKNOWN_ORIGIN
 from raftlog.core.membership_change import AddLearner, Remove
 from raftlog.core.roles.follower import Follower
 from raftlog.core.versions import LEVEL
@@ -885,6 +886,18 @@ async def test_nodes_whose_replays_have_failed_take_the_state_of_the_previous_re
     await deploy(host := next(host for host in world.hosts if host.name == named), 1)
     await wait_until_in_force(*(other for other in world.hosts if other is not host))
     assert (await totals(world), await place(world, 2)) == ({1: 1}, 2)
+
+
+@shop_test()
+async def test_a_standby_that_has_fetched_a_snapshot_still_reports_that_it_runs_no_code(world):
+    """Otherwise the leader expects its digests, and withholds all results after a fault."""
+    standby, _, leader = leader_last(world)
+    await deploy(standby, 2)
+    node_of(standby).replica(
+        0
+    ).raft.state.origin = UNKNOWN_ORIGIN  # as the core's installation of a snapshot does
+    await asyncio.sleep(2)
+    assert node_of(leader).replica(0).raft.role.progress[standby.id].origin.code == STANDBY_CODE
 
 
 @shop_test()
