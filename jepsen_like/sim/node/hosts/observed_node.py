@@ -74,6 +74,7 @@ class ObservedNode(Node):
         self._on_open = on_open
         self._observers: dict[GroupId, GroupObserver] = {}
         self._silent = False
+        self._is_confirmed = False
         self._known_lists = NO_GROUPS, NO_GROUPS
         """The applied group list and the durable group list, as last reported."""
         self.group_requests = 0
@@ -166,7 +167,8 @@ class ObservedNode(Node):
 
         def check(result: Result) -> None:
             if result.kind in RESULT_KINDS and result != UNCHANGED and not self._silent:
-                if fence.active or not (replica.state.may.query and replica.state.may.vouch):
+                is_trusted = replica.state.may.vouch or self._is_confirmed
+                if fence.active or not (replica.state.may.query and is_trusted):
                     why = "is fenced" if fence.active else "may not serve its state"
                     problem = Violation("F7", f"{self._name} answers a watcher, although it {why}")
                     self._context.fail_run(self._context.groups[group].with_name(problem))
@@ -196,6 +198,16 @@ class ObservedNode(Node):
         schedule, replay = state.snapshot_schedule, state.replay
         schedule.adopt = partial(self._report_stored_replay, group, schedule.adopt)  # type: ignore[method-assign]
         replay.add_notice = partial(self._report_notice, group, replay.add_notice)  # type: ignore[method-assign]
+        hold = state.when_confirmed
+        state.when_confirmed = lambda release, reject: hold(partial(self._release, release), reject)
+
+    def _release(self, release: Callable[[], object]) -> None:
+        """Pass on a result that a quorum has confirmed, although a later fault may still be unconfirmed."""
+        self._is_confirmed = True
+        try:
+            release()
+        finally:
+            self._is_confirmed = False
 
     def _report_stored_replay(
         self, group: GroupId, adopt: Callable[[Manifest], None], manifest: Manifest
