@@ -23,7 +23,7 @@ from raftlog.machine.values.nodes import (
     unwrapped,
     walk_type,
 )
-from raftlog.machine.values.renames import json_names
+from raftlog.machine.values.renames import RenamedField, json_names
 from raftlog.machine.values.validation import InvalidValue
 
 type _Config = Mapping[str, Any]
@@ -52,9 +52,9 @@ def without_former_keys(data: Mapping[str, Any], present: Mapping[str, str]) -> 
 
 
 def has_former_names(root: shapes.Type) -> bool:
-    """Return whether the JSON of a type may have a former name."""
+    """Return whether the JSON of a type may have a former name, even one that is no longer accepted."""
     objects = (node for node in walk_type(root) if isinstance(node, OBJECT_TYPES))
-    return any(len(json_names(field)) > 1 for node in objects for field in node.fields)
+    return any(isinstance(field, RenamedField) for node in objects for field in node.fields)
 
 
 def translate_input(node: shapes.Type, data: Any, config: _Config) -> Any:
@@ -71,6 +71,8 @@ def translate_input(node: shapes.Type, data: Any, config: _Config) -> Any:
             fields = _keys_of(node, config, is_input=True)
             data = without_former_keys(data, {key: each.present[0] for each in fields for key in each.former})
             types = {key: each.field.type for each in fields for key in (each.field.name, *each.present)}
+            if unknown := [key for key in data if key not in types]:
+                _require_renamed_fields(fields, data, unknown[0])
             return {
                 key: _translate_at(key, types[key], item, config) if key in types else item
                 for key, item in data.items()
@@ -81,6 +83,15 @@ def translate_input(node: shapes.Type, data: Any, config: _Config) -> Any:
     if isinstance(node, shapes.DictType):
         return {key: _translate_at(key, node.value_type, item, config) for key, item in data.items()}
     return data
+
+
+def _require_renamed_fields(fields: Sequence[_Keys], data: Mapping[str, Any], unknown: str) -> None:
+    """Raise InvalidValue if an unknown key, which pydantic ignores, may be a former name of an absent field."""
+    for field, present, _ in fields:
+        if isinstance(field, RenamedField) and data.keys().isdisjoint((field.name, *present)):
+            raise InvalidValue(
+                f"is unknown, and may be a former name of {present[0]}: send that field"
+            ).within(unknown)
 
 
 def _translate_at(step: str | int, node: shapes.Type, data: Any, config: _Config) -> Any:

@@ -21,6 +21,7 @@ class RenamedFrom:
 
     JSON input may use any of the names, or several with equal values. JSON output has the value under each name, so
     that an old JSON client still finds it. Upgrade JSON clients after the nodes, which alone know the new name.
+    pydantic input that has an unknown key must also have each renamed field.
 
     A former name cannot be the name of another field, so you cannot swap two names. An object with a renamed field is
     encoded in Python, like a pydantic model, which is slower. That does not apply to a `NamedTuple`, an `Event` or an
@@ -28,7 +29,7 @@ class RenamedFrom:
 
     Args:
         first: the first name, which the data has. If a `msgspec.Struct` renames its fields, give the encoded name.
-        later: the names that the value has had since, which only JSON knows.
+        later: the names that the value has had since, and its former aliases, which only JSON knows.
         in_json: False removes the former names from JSON. Set this once all JSON clients use the new name.
 
     Example:
