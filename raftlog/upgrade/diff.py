@@ -42,6 +42,13 @@ class Differ:
         ]
         self._moved = dict(_renamed_by_position(old, new))
         self._converted = {step for step, _ in _conversions(new) - _conversions(old)}
+        self._converted_in_events = tuple(
+            f" {name}[{at}]"
+            for name, kind in new.events.items()
+            for at, field in enumerate(kind.parts)
+            if f".{field}" in self._converted
+        )
+        """The same fields in the events, whose leaves have positions."""
 
     def first_difference(self, was: Leaves, now: Leaves) -> Difference | None:
         """Return the first leaf that differs or is missing in the new version, or None."""
@@ -60,13 +67,17 @@ class Differ:
 
     def _differences(self, was: Leaves, now: Leaves) -> Iterator[Difference]:
         for place, text in was.items():
-            if self._converted and not self._converted.isdisjoint(_STEP.findall(place)):
+            if self._converted and self._is_converted(place):
                 continue
             new_text = now.get(place)
             if new_text is None and self._moved:
                 new_text = now.get("".join(self._moved.get(step, step) for step in _STEP.findall(place)))
             if new_text != text and not (new_text is not None and self._is_renamed_member(text, new_text)):
                 yield Difference(place, text, new_text)
+
+    def _is_converted(self, place: str) -> bool:
+        is_in_event = any(field in place for field in self._converted_in_events)
+        return is_in_event or not self._converted.isdisjoint(_STEP.findall(place))
 
     def _is_renamed_member(self, was: str, now: str) -> bool:
         """Return whether two leaves are the same enum member under an old and a new name."""

@@ -17,7 +17,8 @@ from raftlog.checks.generate.calls import CallGenerator
 from raftlog.checks.release.findings import Finding, Severity
 from raftlog.core.deployment import Deployment
 from raftlog.machine.call_errors import NOT_IN_FORCE
-from raftlog.machine.call_history import removed_paths, signatures_in_force
+from raftlog.machine.call_history import eras_of, removed_paths, replaced_paths, signatures_in_force
+from raftlog.machine.call_layout import compare
 from raftlog.machine.call_signatures import Adaptation, accepted_in, name_in, signatures_of
 from raftlog.machine.method import Method
 from raftlog.machine.result import Refusal, Result
@@ -32,8 +33,8 @@ from raftlog.util.worker.calls import Call, Response, dispatch, request_types
 _CALLS: Final = 40
 """The number of calls that are generated of each method."""
 _REMEDY: Final = (
-    "upgrade those clients first if a result or error only loses a field, and otherwise together with the nodes; "
-    "or keep the old form"
+    "upgrade those clients first if only a result or an error has a field less or a new type, and otherwise together "
+    "with the nodes; or keep the old form"
 )
 
 
@@ -45,10 +46,11 @@ def check_old_clients(
     for path in sorted(removed - removed_paths(before)):
         if (named := re.fullmatch(r"([^/]+)/\d.*[.=]([^/]+)", path)) is not None:
             yield Finding(Severity.CLIENTS, f"{named[1]} ignores the `{named[2]}` that old clients send")
+    yield from check_old_subscribers(machine, before, after)
     try:
         if sources is None:
             raise CodeUnusable("no node has its sources")
-        rejections = _find_rejections(machine, sources, before.code.spec, removed)
+        rejections = _find_rejections(machine, sources, before.code.spec, after)
     except (CodeUnusable, WorkerEnded, OSError) as error:
         signatures = signatures_in_force(after)
         changed = [name for name, old in signatures_in_force(before).items() if signatures.get(name) != old]
@@ -63,9 +65,20 @@ def check_old_clients(
         yield Finding(Severity.CLIENTS, f"old clients' calls of {name} are rejected: {reason}", _REMEDY)
 
 
-def _find_rejections(
-    machine: type[Machine], sources: Path, spec: str, removed: frozenset[str]
-) -> dict[str, str]:
+def check_old_subscribers(machine: type[Machine], before: Deployment, after: Deployment) -> Iterator[Finding]:
+    """Yield the kinds of events whose new form the subscribers of `before` cannot read."""
+    for kind in machine.emits:
+        path = f"/{kind.__name__}"
+        if (old := eras_of(before, path)) and (new := eras_of(after, path)):
+            if reason := compare(new[-1].outlines[0], old[-1].outlines[0], path, removed_paths(after)).reason:
+                yield Finding(
+                    Severity.CLIENTS,
+                    f"old subscribers stop at the first new event {kind.__name__}: {reason}",
+                    "upgrade those subscribers first, or keep the old form",
+                )
+
+
+def _find_rejections(machine: type[Machine], sources: Path, spec: str, after: Deployment) -> dict[str, str]:
     """Return a reason for each old method of which some call is rejected."""
 
     def ask[T](call: Call[T]) -> T:
@@ -76,7 +89,8 @@ def _find_rejections(
 
     with Worker((sys.executable, "-m", __name__), hash_seed=1, own_group=True) as worker:
         calls = ask(Call(_OldClient.generate, str(sources), spec))
-        responses = [signatures_of(machine).rejection(body, signature, removed) for body, signature in calls]
+        signatures, removed = signatures_of(machine, replaced_paths(after)), removed_paths(after)
+        responses = [signatures.rejection(body, signature, removed) for body, signature in calls]
         rejected = [
             (body, each) for (body, _), each in zip(calls, responses, strict=True) if each is not None
         ]

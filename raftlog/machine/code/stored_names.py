@@ -223,7 +223,8 @@ class ChangedMeanings:
         self._layouts = {**attributes, **record.messages}
         self._initial = by_name(_at_version(record.initial, version))
         self._declared = by_name(_at_version(record.declared, version))
-        self._attributes = self._searches(attributes, _at_version(_attribute_types(machine), version))
+        self._types = _at_version(_attribute_types(machine), version)
+        self._attributes = self._searches(attributes, self._types)
         self.renames = dict(self._renames)
         """The new name of each enum member or positional field in the attributes that counts as renamed."""
         self._messages = self._searches(record.messages, messages := _message_types(machine))
@@ -246,6 +247,18 @@ class ChangedMeanings:
         """Return whether the old code has declared this type at these steps of an attribute. None if unknown."""
         known = self._declared.get(attribute)
         return None if known is None else _place_hash(steps, node) in known
+
+    def lost_conversion(self, attribute: str) -> str:
+        """Return the name of a function that has converted values in an attribute, and that the new code omits."""
+        kept = dict[str, _Shape]()
+        if attribute in self._types:
+            _layout_of(type_tree(self._types[attribute]), kept)
+        layout, names = [*self._layouts.get(attribute, ())], {shape.name for shape in kept.values()}
+        for shape in map(self._shapes.__getitem__, layout):
+            if _conversion_name(shape.name) and shape.name not in names:
+                return shape.name.removeprefix(CONVERTED_PREFIX)
+            layout += (each for part in shape.parts.values() for each in part)
+        return ""
 
     def affects(self, attribute: str) -> bool:
         """Return whether a name or default within an attribute or table has changed."""

@@ -33,7 +33,9 @@ class Kind(Enum):
     MISTYPED = auto()
     """The value has never fitted its annotation."""
     FILLED = auto()
-    """The value is converted, or the stored object lacks the field and gets no constant default."""
+    """The stored object lacks the field, and gets something other than a constant default."""
+    CONVERTED = auto()
+    """A function of `ConvertedFrom` has given the value. That is no loss."""
     VARIES = auto()
     """The stored object lacks the field, and replicas would give it different values."""
 
@@ -100,7 +102,7 @@ class ChangeFinder:
         if bytes(old) != _NIL:
             former = place.former.codec
             self.compare(place.former, stored, old, former.encode(former.decode(msgspec.Raw(old))))
-        self._report(Change(Kind.FILLED, place.path))
+        self._report(Change(Kind.CONVERTED, place.path))
 
     def hides_default(self, place: Place, stored: StoredPlace) -> bool:
         """Return whether even equal encodings may lack a new field whose default varies.

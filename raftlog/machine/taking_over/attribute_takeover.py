@@ -27,6 +27,7 @@ from raftlog.machine.taking_over.row_groups import RowGroup, patch_dict, restore
 from raftlog.machine.tracking.value_tree import fill_defaults
 from raftlog.machine.values.codec import map_head
 from raftlog.machine.values.conversions import Converted
+from raftlog.machine.values.nodes import has_node
 from raftlog.machine.values.type_tree import type_tree
 from raftlog.util.text import describe_error
 
@@ -61,7 +62,7 @@ class AttributeTakeover:
         }
         self._finder = ChangeFinder(shown, self._report)
         self._repair = Repair(cls, meanings, level, shown, losses.add)
-        self._filled: dict[str, None] = {}
+        self._filled: dict[str, Kind] = {}
         """The places in the value that is being compared which have got something other than a constant default."""
         self._groups: dict[str, tuple[list[RowGroup], Any]] = {}
         """The restored rows of the last state by attribute, in groups and joined."""
@@ -167,9 +168,16 @@ class AttributeTakeover:
             if not name:
                 raise SnapshotRefused(f"{self._cls.name} could not restore its state: {reason}") from error
             what = "rows" if name in self._saving.table_names else "value"
+            remedy = (
+                "Let the annotation allow what is stored or add ConvertedFrom, and give new fields a constant "
+                f"default, or {WRITE_MIGRATION}"
+            )
+            if function := self._meanings.lost_conversion(name):
+                remedy = f"The values were converted by {function}(), and nothing converts back: keep ConvertedFrom"
+            elif name in self._places and has_node(self._places[name].node, Converted):
+                remedy = f"Let each function of ConvertedFrom take all stored values. {remedy}"
             refused = AttributeRefused(
-                f"{self._cls.name}.{name} could not restore its {what}: {reason}. Let the annotation allow what is "
-                f"stored or add ConvertedFrom, and give new fields a constant default, or {WRITE_MIGRATION}"
+                f"{self._cls.name}.{name} could not restore its {what}: {reason}. {remedy}"
             )
             refused.attribute = name
             raise refused from error
@@ -256,10 +264,15 @@ class AttributeTakeover:
         self._filled.clear()
         self._finder.compare(*(within or (self._places[name], self._meanings.stored_place(name))), old, new)
         if self._filled and name in self._with_hooks and (why := sample(again).why_varies):
+            if Kind.CONVERTED in self._filled.values():
+                raise SnapshotRefused(
+                    f"{' or '.join(self._filled)} would get another value on each node, because {why}: let the "
+                    "function of ConvertedFrom depend only on its argument"
+                )
             self._losses.add(varies(" or ".join(self._filled), why))
 
     def _report(self, change: Change) -> None:
-        if change.kind is Kind.FILLED:
-            self._filled[change.place] = None
+        if change.kind in (Kind.FILLED, Kind.CONVERTED):
+            self._filled[change.place] = change.kind
         else:
             self._losses.add(change)

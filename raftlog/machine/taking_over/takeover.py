@@ -321,8 +321,8 @@ class Takeover:
         machine, newest = unwrapped_machine(state.machine), self._applier.class_versions.newest
         losses, places = self._losses, dict[str, Place]()
         # The bytes of a message stay as they are, so a removed field is no loss. No replica runs a handler.
-        in_timers = self._finder_without(Kind.REMOVED, Kind.FILLED)
-        in_events = self._finder_without(Kind.REMOVED, Kind.FILLED, Kind.VARIES)
+        in_timers = self._finder_without(Kind.REMOVED, Kind.FILLED, Kind.CONVERTED)
+        in_events = self._finder_without(Kind.REMOVED, Kind.FILLED, Kind.CONVERTED, Kind.VARIES)
         for timer in state.tables.timers.in_order():
             if problem := machine.check(timer.call):
                 losses.add_problem(f"a pending timer of {method_name_in(timer.call)} would fail: {problem}")

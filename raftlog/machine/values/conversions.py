@@ -27,7 +27,11 @@ class ConvertedFrom:
 
     Nothing converts a value back. So a client of the previous release is rejected where it would get such a value, a
     new client cannot send the value before the deployment, and going back is rejected once the state has the value.
-    JSON has only the new type, and no former name: also rename a field whose unit changes.
+    If a method both takes and returns such a value, its callers must change together with the nodes. A repeated
+    idempotency key counts as reused if only one of the two calls has the new type.
+
+    JSON has only the new type, and no former name: also rename a field whose unit changes. Handled events are
+    converted when a subscriber reads them, so no deployment checks that the function takes them.
 
     Keep the annotation and the function's name, which is stored with each value. The keys of dicts and tables, the
     members of sets, and shard keys cannot be converted.

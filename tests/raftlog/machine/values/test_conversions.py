@@ -12,7 +12,9 @@ import pydantic
 import pytest
 
 from raftlog import (
+    Context,
     ConvertedFrom,
+    Event,
     Machine,
     RenamedFrom,
     Table,
@@ -21,6 +23,9 @@ from raftlog import (
     encode_call,
     query,
 )
+from raftlog.checks.release.old_clients import check_old_subscribers
+from raftlog.core.deployment import Deployment
+from raftlog.machine.call_history import call_history
 from raftlog.machine.call_layout import compare, outline_of, why_misread
 from raftlog.machine.json_calls import read_arguments, result_form
 from raftlog.machine.saving.stream_format import SnapshotRefused
@@ -30,6 +35,7 @@ from raftlog.machine.taking_over.takeover import StateLost
 from raftlog.machine.values.codec import RESULTS, STATE, decoder, own_encoder
 from raftlog.machine.values.type_tree import type_tree
 from tests.raftlog.machine.taking_over.support import NarrowerRow, Row, deployed, shop, take_over
+from tests.support.codes import code_named
 from tests.support.logs import Log
 
 
@@ -136,9 +142,14 @@ def to_size(name: str):
             "to_inverse() cannot convert the value: ZeroDiv",
         ),
         (int, 1, Annotated[int, ConvertedFrom(to_wrong_type)], "to_wrong_type() cannot convert the value"),
-        (int, 1, Annotated[int, ConvertedFrom(to_next_serial)], "two calls give different values"),
-        (str, "1", Cents, "could not restore"),
-        (Cents, 1, int, "could not restore"),
+        (
+            int,
+            1,
+            Annotated[int, ConvertedFrom(to_next_serial)],
+            "because two calls give different values: let the function of",
+        ),
+        (str, "1", Cents, "Let each function of ConvertedFrom take all stored values"),
+        (Cents, 1, int, "converted by to_cents(), and nothing converts back"),
         (Cents, 1, Any, "result of to_cents() would be read as another type"),
         (
             Cents,
@@ -207,12 +218,20 @@ def test_a_shard_key_cannot_be_converted() -> None:
             def close(self, account: Cents) -> None: ...
 
 
-class OldTill(Machine):
+def paid_event(price: Any) -> type:
+    return msgspec.defstruct("Paid", [("price", price)], bases=(Event,))
+
+
+OldPaid, Paid = paid_event(int), paid_event(Cents)
+
+
+class OldTill(Machine, emits=[OldPaid]):
     name = "Till"
     total: int = 0
 
     @command
-    def pay(self, price: int) -> int:
+    def pay(self, context: Context, price: int) -> int:
+        context.emit(OldPaid(price))
         self.total += price
         return self.total
 
@@ -222,14 +241,15 @@ class OldTill(Machine):
 
 
 class Line(pydantic.BaseModel):
-    cents: Annotated[Cents, RenamedFrom("euros")]
+    cents: Annotated[Cents, RenamedFrom("euros")] = 0
 
 
-class Till(Machine):
+class Till(Machine, emits=[Paid]):
     total: Cents = 0
 
     @command
-    def pay(self, price: Cents) -> Cents:
+    def pay(self, context: Context, price: Cents) -> Cents:
+        context.emit(Paid(price))
         self.total += price
         return self.total
 
@@ -260,13 +280,24 @@ def test_a_call_that_the_function_rejects_is_malformed() -> None:
 def test_json_has_only_the_new_type_and_name() -> None:
     assert read_arguments(Till.pay, b'{"price": 2}') == (2,)
     assert result_form(Till.echo).write(Line(cents=2)) == {"cents": 2}
-    with pytest.raises(ValueError, match=r"cents|euros"):
+    with pytest.raises(ValueError, match="may be a former name of cents"):
         read_arguments(Till.echo, b'{"line": {"euros": 2}}')
 
 
 @pytest.mark.filterwarnings("ignore:Till.share is new")
 def test_check_upgrade_does_not_compare_converted_values() -> None:
     check_upgrade(OldTill, Till)
+
+
+def test_check_release_names_the_subscribers_of_a_converted_event() -> None:
+    def switch(machine, before):
+        code = code_named(machine.__name__)
+        return Deployment(code, 1, 0, names=call_history(machine, code, before, b""))
+
+    before = switch(OldTill, None)
+    [finding] = check_old_subscribers(Till, before, switch(Till, before))
+    assert "stop at the first new event Paid: `Paid.price` has a new type" in finding.text
+    assert list(check_old_subscribers(OldTill, before, switch(OldTill, before))) == []
 
 
 def test_a_reader_of_any_value_does_not_get_a_wrapper() -> None:
