@@ -222,7 +222,7 @@ class _Checker:
         ):
             raise self._violation(copy, f"`status` reports no gap, although {problem}")
         for gap in gaps:
-            if not (copy.has_losses or self._may_have_gap(archive, gap.group)):
+            if not (copy.has_losses or self._may_have_gap(archive, gap.group, gap.start)):
                 raise self._violation(copy, f"nothing was lost, and `status` reports {gap}")
         # Outside the reported gaps, every entry that the retention rules keep must be restorable.
         for group in self._world.groups.values():
@@ -279,11 +279,14 @@ class _Checker:
                     copy, f"entry {entry.index} of group {group} is in no gap: {error}"
                 ) from error
 
-    def _may_have_gap(self, archive: Archive, group: GroupId) -> bool:
+    def _may_have_gap(self, archive: Archive, group: GroupId, start: Micros) -> bool:
         """Return whether the nodes may have dropped a group's entries or state before an archiver copied them."""
         plan = self._world.plan
         kinds = {type(fault) for fault in plan.faults}
         if plan.snapshot.most < UNLIMITED_LOG or kinds & {faults.Wipe, faults.Damage, faults.MemberChange}:
+            return True
+        # A deployment may come before a group's first archived snapshot, and no node keeps the old code's state.
+        if faults.Deploy in kinds and (log := self._logs.get(group)) and start <= log[0].log_time:
             return True
         if not self._world.listed.was_removed(group):
             return False
