@@ -95,7 +95,8 @@ class ChangeFinder:
         if isinstance(was, datetime) and isinstance(now, str):  # calls and events have timestamps
             was = msgspec.to_builtins(was)
         if was != now and was == was:  # NaN differs from itself
-            self._change(place, f"would change from {self._shown(was)} to {self._shown(now)}")
+            hint = "" if type(was) is type(now) or None in (was, now) else " (a new type needs ConvertedFrom)"
+            self._change(place, f"would change from {self._shown(was)} to {self._shown(now)}{hint}")
 
     def _check_conversion(self, place: Place, stored: StoredPlace, old: Data) -> None:
         """Check that the function of a `ConvertedFrom` has got the whole value. Any result is intended."""

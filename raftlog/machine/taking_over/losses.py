@@ -11,7 +11,6 @@ WRITE_MIGRATION: Final = "name the `predecessor`, write `migrate` and raise `ver
 _MAX_NAMED: Final = 5
 WAYS_OUT: Final = {
     Kind.REPLACED: f"to convert a value, add ConvertedFrom, or {WRITE_MIGRATION}",
-    Kind.CHANGED: "if a type has changed on purpose, add ConvertedFrom",
     Kind.UNCONVERTED: KEEP_OLD_FORM,
     Kind.MISTYPED: "to keep a mistyped value, let the annotation allow it, as in `int | float`",
 }

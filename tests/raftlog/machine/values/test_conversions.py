@@ -148,6 +148,7 @@ def to_size(name: str):
             Annotated[int, ConvertedFrom(to_next_serial)],
             "because two calls give different values: let the function of",
         ),
+        (int, 1, Decimal, "would change from 1 to '1' (a new type needs ConvertedFrom)"),
         (str, "1", Cents, "Let each function of ConvertedFrom take all stored values"),
         (Cents, 1, int, "converted by to_cents(), and nothing converts back"),
         (Cents, 1, Any, "result of to_cents() would be read as another type"),
