@@ -37,7 +37,7 @@ _UNVERIFIED = re.compile(r"check your data.*`raftlog dismiss` ends this notice")
 
 
 class _GoBack(Exception):
-    """`raftlog status` asks for the previous release on these hosts."""
+    """`raftlog status` asks for the previous release on these hosts. Without hosts, the rollout starts again."""
 
     def __init__(self, hosts: Sequence[NodeHost]) -> None:
         self.hosts = hosts
@@ -142,7 +142,7 @@ class Rollout:
                 await self._settle(is_partial=len(order) < len(self.hosts))
             except _GoBack as advice:
                 self._tally["returns to the previous release"] += 1
-                go_back = advice.hosts
+                go_back, self._returning_until = advice.hosts, 0.0
             else:
                 if len(order) == len(self.hosts):
                     self._previous = release
@@ -236,6 +236,8 @@ class Rollout:
         # The message lasts for a moment after a node has started with the previous release.
         if hosts := [host for host in self.hosts if host.name in named and host.release != self._previous]:
             raise _GoBack(hosts)
+        if named and self._returning_until:
+            raise _GoBack(())  # some groups have switched already, and ask for the release that they run
 
     async def _why_not_ready(self, host: NodeHost) -> str:
         try:

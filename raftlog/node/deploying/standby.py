@@ -291,10 +291,9 @@ class Standby:
         member = membership.member(
             self._witness if self._witness in membership.voters else membership.voters[0]
         )
-        return (
-            f"To keep that, {advise_return((member and member.name) or 'this node')}. Or serve the new outcome with "
-            f"`raftlog accept` ({MANUAL})"
-        )
+        in_force = None if self.deployment is None else self.deployment.code
+        advice = advise_return((member and member.name) or "this node", in_force)
+        return f"To keep that, {advice}. Or serve the new outcome with `raftlog accept` ({MANUAL})"
 
     def wake(self) -> None:
         """Look again at the log, at `crossing` and at `may_prepare`."""

@@ -258,7 +258,7 @@ class Switching:
             self.is_stuck = not any(report.stage is Stage.PREPARING for report in offers.values())
         elif objectors or (verdict.absent and not self._needs_agreement):
             self.is_stuck, self.doubt = True, self._describe_doubt(verdict)
-            self.waits_for = self._describe_remedy(verdict, best_witness(reports))
+            self.waits_for = self._describe_remedy(verdict, best_witness(reports), in_force)
         elif now >= self._standby_retry_at:
             self._begin(candidate, reports, now, is_orphaned=is_orphaned)
 
@@ -442,13 +442,13 @@ class Switching:
         absent = self._names(verdict.absent) or "a removed node"
         return f"{absent} may have acknowledged commands whose replay in this release nobody has verified"
 
-    def _describe_remedy(self, verdict: Verdict, witness: NodeId) -> str:
+    def _describe_remedy(self, verdict: Verdict, witness: NodeId, in_force: Code) -> str:
         node = self._names([witness])
         absent = "" if verdict.objectors else self._names(verdict.absent)
         return (
             f"a state that is known to be right: {self.doubt}. To keep what was acknowledged, "
-            f"{f'bring {absent} back, or ' if absent else ''}{advise_return(node)}. Or serve the replay's outcome "
-            f"with `raftlog accept` ({MANUAL})"
+            f"{f'bring {absent} back, or ' if absent else ''}{advise_return(node, in_force)}. Or serve the "
+            f"replay's outcome with `raftlog accept` ({MANUAL})"
         )
 
     def _describe_wait(

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Iterable
 from functools import partial
 from typing import Final
 
-from raftlog.core.deployment import Marked
+from raftlog.core.deployment import Code, Marked
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.state_parts import digest_for_mark
 from raftlog.machine.approvals import Approved, approval_id
@@ -95,12 +95,14 @@ def _forget(reference: weakref.ref[Takeover]) -> None:
         takeover.forget()
 
 
-def advise_return(node: str) -> str:
+def advise_return(node: str, in_force: Code | None) -> str:
     """Ask for one node that runs the code in force.
 
     No node knows why another is down, so the advice names a second node while the first one restarts.
     """
+    release = "" if in_force is None else f", {in_force}"  # each group may have another
     return (
-        f"start {node} with the previous release, and deploy again once it is ready. If you are already doing that "
-        "with another node, wait for that node: a majority with the previous release would take the cluster back"
+        f"start {node} with the previous release{release}, and deploy again once it is ready. If you are already "
+        "doing that with another node, wait for that node: a majority with the previous release would take the "
+        "cluster back"
     )

@@ -882,6 +882,7 @@ async def test_nodes_whose_replays_have_failed_take_the_state_of_the_previous_re
         await start(host, 2)
     await until(lambda: all(deployer_of(host).stage is Stage.FAILED for host in world.hosts), 30)
     (named,) = set(re.findall(r"start (\w+) with the previous release", problems(world)))
+    assert f"previous release, {deployer_of(world.hosts[0]).deployment.code}," in problems(world)
     assert "already doing that with another node, wait" in problems(world)
     await deploy(host := next(host for host in world.hosts if host.name == named), 1)
     await wait_until_in_force(*(other for other in world.hosts if other is not host))
