@@ -435,10 +435,9 @@ def without_defaults(data: bytes, layout: Layout, path: str, paths: Collection[s
             if not is_omitted(f"{path}.{name}", item)
         }
         if UNSET_KEY in fields:
-            fields[UNSET_KEY] = Raw(
-                encode(unset := [*filter(fields.__contains__, _decode_names(fields[UNSET_KEY]))])
-            )
-            if not unset:
+            if unset := [name for name in _decode_names(fields[UNSET_KEY]) if name in fields]:
+                fields[UNSET_KEY] = Raw(encode(unset))
+            else:
                 del fields[UNSET_KEY]
         return encode(fields)
     return data

@@ -48,7 +48,7 @@ class Differ:
             for at, field in enumerate(kind.parts)
             if f".{field}" in self._converted
         )
-        """The same fields in the events, whose leaves have positions."""
+        """The converted fields of events, such as ` Paid[0]`, because a leaf's path names those by position."""
 
     def first_difference(self, was: Leaves, now: Leaves) -> Difference | None:
         """Return the first leaf that differs or is missing in the new version, or None."""

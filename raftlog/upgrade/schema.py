@@ -67,7 +67,7 @@ class TypeSchema(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def conversions(self) -> set[str]:
-        """The conversions of the type's values or their items, without those of an object's fields."""
+        """The names of the `ConvertedFrom` functions on this type or its items. An object's fields do not count."""
         inner = () if self.kind == "object" else self.parts.values()
         return {self.conversion}.union(*(part.conversions for part in inner)) - {""}
 

@@ -42,7 +42,7 @@ class Place:
 
     @cached_property
     def former(self) -> Place:
-        """The same place with the type that its conversion takes."""
+        """A place with this path, and with the former type that the function of `ConvertedFrom` takes."""
         assert self.converted is not None, "the place has a conversion"
         return Place(self.path, self.converted.former, self.steps)
 

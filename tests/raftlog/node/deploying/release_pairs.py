@@ -116,7 +116,7 @@ class Field:
     former: str = ""
     """The name that `RenamedFrom` declares."""
     is_converted: bool = False
-    """Whether `ConvertedFrom` has put the former value into a list. The content is that of the former value."""
+    """Whether `ConvertedFrom` wraps the field's value in a list of one item, which `content` unwraps."""
 
     def declaration(self, annotation: str) -> str:
         renamed = f'Annotated[{annotation}, RenamedFrom("{self.former}")]'
