@@ -86,7 +86,8 @@ class AuthenticatedCommand(Command, frozen=True, forbid_unknown_fields=False):
     by_admin: bool = False  # type: ignore[misc]
     """Whether the sender is an administrator, who may use any session."""
     key_alias: KeyId | None = None  # type: ignore[misc]
-    """The id that the command's idempotency key would have if its caller had not used HTTP. Only nodes set this."""
+    """The id that the command's idempotency key would have if its caller had not used HTTP, or the origin of a
+    handler's command. Only nodes set this."""
 
     @classmethod
     def of(cls, command: Command, caller: int, by_admin: bool) -> AuthenticatedCommand:

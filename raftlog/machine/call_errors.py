@@ -182,10 +182,14 @@ def call_error(method: str, result: Result) -> CallError:
             return InvalidArgument(method, _read_refusal(result))
         case Kind.FAILED if _read_refusal(result).reason.startswith(NOT_IN_FORCE):
             return BadCommand(method, _read_refusal(result))
-        case Kind.BAD_COMMAND:
-            return (IdempotencyKeyReused if result == KEY_REUSED else BadCommand)(
-                method, _read_refusal(result)
+        case Kind.BAD_COMMAND if result == KEY_REUSED:
+            # The stored text cannot change, and omits that a retry looks different after some releases.
+            retry = (
+                "unless this is a retry after a release has changed the parameters: then the command has run"
             )
+            return IdempotencyKeyReused(method, Refusal(f"{_read_refusal(result).reason}, {retry}"))
+        case Kind.BAD_COMMAND:
+            return BadCommand(method, _read_refusal(result))
         case Kind.SESSION_EXPIRED:
             reason = "its session is gone, with what was bound to it, such as locks"
             return SessionExpired(method, Refusal(f"{reason}, {_READ_FIRST}"))

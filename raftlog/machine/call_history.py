@@ -55,8 +55,6 @@ class _History(msgspec.Struct):
     """The compressed eras of each output by its path. Going back keeps them, as it keeps results and events."""
     approved_timers: list[str] = []
     """The commands whose pending timers the migration to the code in force may misread, as an operator has approved."""
-    added: list[str] = []
-    """The paths of the code in force that a deployment has added to the arguments of an existing method."""
 
 
 def call_history(
@@ -106,9 +104,7 @@ def call_history(
         codes[:2] = [(codes[1][0], sorted({*codes[0][1], *codes[1][1]}))]
     signatures = {name: call.signature_hash for name, call in calls.items()}
     packed = zlib.compress(msgspec.msgpack.encode(outputs))
-    new = {path for path in paths.difference(history.paths) if _method_in(path) in history.signatures}
-    added = (path for path in new.union(history.added) & paths if not ("=" in path or _is_in_output(path)))
-    history = _History(sorted(paths), codes, signatures, packed, sorted(approved_timers), sorted(added))
+    history = _History(sorted(paths), codes, signatures, packed, sorted(approved_timers))
     return ((_LABEL, (("", msgspec.json.encode(history).decode()),)),)
 
 
@@ -123,11 +119,6 @@ def replaced_paths(deployment: Deployment | None) -> frozenset[str]:
     """Return the paths of arguments that a code may have renamed, and `NAME/result` if that holds for an output."""
     codes = (_history_in(deployment) or _History()).codes
     return frozenset(path[1:] for _, removed in codes for path in removed if path.startswith(_REPLACED))
-
-
-def added_paths(deployment: Deployment | None) -> Collection[str]:
-    """Return the paths of arguments that the code in force has, and that an earlier code lacked."""
-    return (_history_in(deployment) or _History()).added
 
 
 def signature_in_force(deployment: Deployment | None, name: str) -> int | None:

@@ -403,46 +403,6 @@ def ignored_fields(data: bytes, layout: Layout, path: str) -> Iterator[str]:
     return (place for gap, place in _gaps_in(data, layout, path) if gap is _Gap.SURPLUS)
 
 
-def without_defaults(data: bytes, layout: Layout, path: str, paths: Collection[str]) -> bytes:
-    """Return an encoded value without the fields at `paths` that have their defaults, as an earlier class wrote it."""
-
-    def inner(item: bytes | Raw, part: Part, place: str) -> bytes:
-        own, content = _type_of(whole := bytes(item), part.alternatives)
-        return whole[: len(whole) - len(content)] + without_defaults(content, own, place, paths)
-
-    if layout.form is Form.ITEMS and _is_array(data):
-        items = [inner(item, layout.parts[0], path) for item in _split_array(data)]
-        return array_head(len(items)) + b"".join(items)
-    if layout.form is Form.DICT and (pairs := split_map(data)):
-        return map_head(len(pairs) // 2) + b"".join(map(inner, pairs, cycle(layout.parts), repeat(path)))
-    places = {_path_of(layout, at, path): part for at, part in enumerate(layout.parts)}
-
-    def is_omitted(place: str, item: bytes | Raw) -> bool:
-        return place in paths and place in places and bytes(item) in places[place].defaults
-
-    def kept(place: str, item: bytes | Raw) -> Raw:
-        return Raw(inner(item, places[place], place) if place in places else item)
-
-    if layout.form is Form.POSITIONAL and _is_array(data):
-        sent = {f"{path}/{at}": item for at, item in enumerate(_split_array(data))}
-        while sent and is_omitted(*next(reversed(sent.items()))):
-            sent.popitem()
-        return encode([kept(place, item) for place, item in sent.items()])
-    if layout.form in (Form.NAMED, Form.MODEL) and _is_map(data):
-        fields = {
-            name: kept(f"{path}.{name}", item)
-            for name, item in _split_fields(data).items()
-            if not is_omitted(f"{path}.{name}", item)
-        }
-        if UNSET_KEY in fields:
-            if unset := [name for name in _decode_names(fields[UNSET_KEY]) if name in fields]:
-                fields[UNSET_KEY] = Raw(encode(unset))
-            else:
-                del fields[UNSET_KEY]
-        return encode(fields)
-    return data
-
-
 def _gaps_within(data: bytes, part: Part, path: str) -> Iterator[tuple[_Gap, str]]:
     layout, content = _type_of(data, part.alternatives)
     if (not layout.name and (_is_map(content) or _is_array(content))) or conversion_in(content):

@@ -52,7 +52,7 @@ from raftlog.machine.rollback import ROLLED_BACK, is_rolled_back
 from raftlog.machine.sandbox.calls import in_sandbox, sandbox_of
 from raftlog.machine.sandbox.queries import PresentClock
 from raftlog.machine.seal import SEAL, SEALED, Seal, SealChange, decode_seal_change
-from raftlog.machine.state_kinds import manage, prepare_calls, run_hook, unwrapped_class
+from raftlog.machine.state_kinds import manage, prepare_calls, run_hook, unwrapped_class, unwrapped_machine
 from raftlog.machine.state_machine import (
     MACHINE,
     MALFORMED_VERSION,
@@ -324,9 +324,10 @@ class CommandRunner:
         self.context.by_own_node = command.caller == OWN_NODE
         admitted: Session | Result | None
         has_key = command.client_id >= FIRST_KEY_ID and self.context.level >= RELEASE_0_3
+        target = unwrapped_machine(self.machine) if has_key else None
         if has_key:
             self.context.session = 0
-            admitted = self.sessions.keys.admit(command, self.sessions.time, self.context.level)
+            admitted = self.sessions.keys.admit(command, self.sessions.time, self.context.level, target)
             if admitted is not None and self._would_misread(command, admitted):
                 admitted = Result(Kind.ANSWER_GONE)
         else:
@@ -360,7 +361,7 @@ class CommandRunner:
         if type(admitted) is Session:
             self.sessions.store_answer(admitted, command.sequence, result)
         elif has_key and result is not NOT_RUN:  # a probe leaves the key unused
-            self.sessions.keys.store(command, result, self.sessions.time, self.context.level)
+            self.sessions.keys.store(command, result, self.sessions.time, self.context.level, target)
         results.append(result)
 
     def _run_in_undo(self, undo: Undo, ordinal: int, index: Index) -> None:

@@ -11,22 +11,25 @@ entrance, in either order. Different commands may use one key at different entra
 
 A handler of events (`HANDLER`) derives its key from the call, so its `answered_below` holds a round instead, which
 rises whenever the handler has seen the command rejected. A later round runs a rejected command again; a delayed
-duplicate does not. `raftlog.server.handlers.calls` chooses the rounds.
+duplicate does not. `raftlog.server.handlers.calls` chooses the rounds. The `key_alias` of such a command names its
+event (`raftlog.machine.builtin.handler_commands`).
 """
 
 import hashlib
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
-from functools import partial
+from itertools import chain
 from typing import Final
 
 import msgspec
 
 from raftlog.core.entry import HANDLER, Command, KeyId
 from raftlog.core.ids import Micros
-from raftlog.core.versions import LEVEL
+from raftlog.core.versions import COMPARES_LAYOUTS, LEVEL
+from raftlog.machine.builtin.handler_commands import CHUNK_PREFIX, CannotCompare, HandlerCommands
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.codec import without_unset_fields
 from raftlog.past.levels import RELEASE_0_4
 
@@ -47,6 +50,11 @@ TABLE_FULL: Final = refusal(
     Kind.BAD_COMMAND,
     "too many idempotency keys were used in the last two minutes, so nothing was changed: retry later",
     retry_after=1_000_000,
+)
+_MAY_HAVE_RUN: Final = refusal(
+    Kind.BAD_COMMAND,
+    "an attempt under another release has run this command for the same event, with arguments that this release "
+    "cannot read, so nothing was changed: deploy that release again, or skip the event with `raftlog handlers skip`",
 )
 _RESULT_GONE: Final = Result(Kind.ANSWER_GONE)
 REJECTED: Final = frozenset((Kind.ERROR, Kind.BAD_COMMAND, Kind.SKIPPED))
@@ -96,14 +104,27 @@ class IdempotencyKeys:
         self._with_result: deque[KeyId] = deque()
         self._bytes = 0
         self._aliases: dict[tuple[KeyId, int], KeyId] = {}
+        self._handled = HandlerCommands()
 
     def __len__(self) -> int:
         return len(self._records)
 
-    def admit(self, command: Command, now: Micros, level: int = LEVEL) -> Result | None:
-        """Return None if the command must be applied, or else the result to respond with."""
+    def admit(
+        self, command: Command, now: Micros, level: int = LEVEL, machine: object = None
+    ) -> Result | None:
+        """Return None if the command must be applied by `machine`, or else the result to respond with."""
         records = self._records
         self.remove_expired(now)
+        if (typed := _target_of_handler(command, level, machine)) is not None:
+            record = records.get(key := _key_of(command))
+            if record is not None and record.result.kind not in REJECTED:
+                self._handled.add(key, command, typed)  # the record may be from a lower feature level
+            else:
+                try:
+                    if (earlier := self._handled.find_earlier(command, typed)) is not None:
+                        return self._renew(earlier, now)
+                except CannotCompare:
+                    return _MAY_HAVE_RUN
         if (record := records.get(_key_of(command))) is not None:
             if command.caller == HANDLER and level >= RELEASE_0_4:
                 return self._readmit(command, record, now)
@@ -123,13 +144,17 @@ class IdempotencyKeys:
 
     def _readmit(self, command: Command, record: _Record, now: Micros) -> Result | None:
         """Admit a handler's command whose key has a record."""
-        is_rejected = record.result.kind in REJECTED
-        if is_rejected and command.answered_below <= record.call:
+        if record.result.kind not in REJECTED:
+            return self._renew(_key_of(command), now)
+        if command.answered_below <= record.call:
             return record.result
-        self._remove(key := _key_of(command))
-        if is_rejected:
-            return None
-        # Renew the record: a handler may fail for days after its command, and sends the command in each attempt.
+        self._remove(_key_of(command))
+        return None
+
+    def _renew(self, key: KeyId, now: Micros) -> Result:
+        """Return a record's result, and keep the record anew: a handler may fail for days after its command."""
+        record = self._records[key]
+        self._remove(key)
         self._add(key, msgspec.structs.replace(record, stored_at=now))
         return record.result
 
@@ -139,9 +164,15 @@ class IdempotencyKeys:
         record = None if key is None else self._records.get(key)
         return record if record is not None and record.call == command.answered_below else None
 
-    def store(self, command: Command, result: Result, now: Micros, level: int = LEVEL) -> None:
-        """Store the result of an admitted command."""
+    def store(
+        self, command: Command, result: Result, now: Micros, level: int = LEVEL, machine: object = None
+    ) -> None:
+        """Store the result of a command that `machine` has applied."""
         alias, call = command.key_alias, command.answered_below
+        if (typed := _target_of_handler(command, level, machine)) is not None:
+            alias = None
+            if result.kind not in REJECTED:
+                self._handled.add(_key_of(command), command, typed)
         # Without an access list, HTTP tells callers apart that other entrances do not. The first gets the alias.
         if level < RELEASE_0_4 or (alias, call) in self._aliases:
             alias = None
@@ -165,7 +196,9 @@ class IdempotencyKeys:
         return now - next(iter(self._records.values())).stored_at
 
     def _remove_oldest(self) -> None:
-        self._remove(next(iter(self._records)))
+        self._remove(key := next(iter(self._records)))
+        if key[0] == HANDLER:
+            self._handled.forget(key)
 
     def _remove(self, key: KeyId) -> None:
         """Remove a record, in a time that grows with the number of older records."""
@@ -178,13 +211,24 @@ class IdempotencyKeys:
 
     def capture(self, now: Micros) -> Callable[[], Iterator[bytes]]:
         """Copy the table, and return a function that serializes the copy. An empty table has no chunks."""
-        return partial(_chunks, list(self._records), list(self._records.values()), now)
+        keys, records, handled = list(self._records), list(self._records.values()), [*self._handled.chunks()]
+        return lambda: chain(_chunks(keys, records, now), handled)
 
     def restore(self, chunk: bytes, now: Micros) -> None:
         """Add the keys of one chunk of a snapshot."""
+        if chunk.startswith(CHUNK_PREFIX):
+            self._handled.restore(chunk)
+            return
         decoded = _decode_chunk(chunk)
         for number, (key, call, age, result) in enumerate(decoded.rows):
             self._add(key, _Record(call, now - age, result, decoded.aliases.get(number)))
+
+
+def _target_of_handler(command: Command, level: int, machine: object) -> Machine | None:
+    """Return the state machine that compares a handler's calls across releases; None for any other command."""
+    if command.caller == HANDLER and level >= COMPARES_LAYOUTS and isinstance(machine, Machine):
+        return machine
+    return None
 
 
 def _key_of(command: Command) -> KeyId:
@@ -206,7 +250,7 @@ _CHUNK_BYTES: Final = 1 << 18
 
 def is_chunk_of_keys(chunk: bytes) -> bool:
     """Return whether a chunk of the session table holds idempotency keys."""
-    return chunk.startswith(_CHUNK_PREFIXES)
+    return chunk.startswith((*_CHUNK_PREFIXES, CHUNK_PREFIX))
 
 
 def _encode_chunk(chunk: _Chunk) -> bytes:

@@ -11,10 +11,9 @@ import msgspec
 from raftlog.core.entry import HANDLER
 from raftlog.core.ids import GroupId
 from raftlog.core.topology import machine_name_in
+from raftlog.machine.builtin.handler_commands import origin_of
 from raftlog.machine.builtin.idempotency import REJECTED, key_fields
 from raftlog.machine.call_errors import CallFailed
-from raftlog.machine.call_history import added_paths
-from raftlog.machine.call_layout import without_defaults
 from raftlog.machine.calls import decode_result, is_query, version_of
 from raftlog.machine.handler import Handler
 from raftlog.machine.method import Method
@@ -75,12 +74,13 @@ class HandlerCalls:
 
     async def _send_command(self, method: Method[..., ..., Any], request: Request) -> Result:
         """Send a command with its idempotency key and the current round."""
-        body = without_unset_fields(self._in_first_form(method, request))
-        command = f"{request.machine.name} {hashlib.sha256(body).hexdigest()}"
+        command = f"{request.machine.name} {hashlib.sha256(without_unset_fields(request.body)).hexdigest()}"
         used = self._used[command]
         used.add(number := next(filterfalse(used.__contains__, count(1))))
         client_id, sequence, _ = key_fields(f"{self.key} {command} {number}", b"")
-        request = msgspec.structs.replace(request, session=(client_id, sequence, self._round % (1 << 64)))
+        origin = origin_of(f"{self._group} {self._handler.name}", self.key, method.call, number)
+        session = client_id, sequence, self._round % (1 << 64)
+        request = msgspec.structs.replace(request, session=session, key_alias=origin)
         try:
             result = await self._send(method, request)
         except BaseException:
@@ -90,15 +90,6 @@ class HandlerCalls:
             used.remove(number)
             self._round += 1
         return result
-
-    def _in_first_form(self, method: Method[..., ..., Any], request: Request) -> bytes:
-        """Return a call without the defaults that deployments have added, since an attempt may have preceded those."""
-        node, name = self._dispatcher.node, method.call.ids[0]
-        is_own = request.machine.name == machine_name_in(name_of(node, self._group))
-        group = self._group if is_own else request.machine.group
-        added = added_paths(node.replica(group).deployer.deployment) if node.serves(group) else ()
-        paths = {path for path in added if path.startswith(f"{name}/")}
-        return without_defaults(request.body, method.call.layout, name, paths) if paths else request.body
 
     async def _send(self, method: Method[..., ..., Any], request: Request) -> Result:
         """Repeat a request until its result is final."""

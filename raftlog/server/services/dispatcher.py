@@ -17,7 +17,7 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from raftlog.core.entry import AuthenticatedCommand, Command
+from raftlog.core.entry import AuthenticatedCommand, Command, KeyId
 from raftlog.core.ids import GroupId, Index
 from raftlog.core.versions import KEEPS_VALUES
 from raftlog.machine.builtin.idempotency import key_fields
@@ -83,6 +83,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     """The `client_id`, `sequence` and `answered_below` of a command without a key."""
     caller: int = 0
     """The `Command.caller` of a command without a `permit`."""
+    key_alias: KeyId | None = None
+    """The `Command.key_alias` of a command without a `permit`."""
     client: str = ""
     """Describes the sender, for the findings of a split's trial."""
     is_probe: bool = False
@@ -283,6 +285,7 @@ class Dispatcher:
             [command] = request.permit.authenticate([command])
         elif request.caller:
             command = AuthenticatedCommand.of(command, request.caller, False)
+            command = msgspec.structs.replace(command, key_alias=request.key_alias)
         send = partial(gateway.run if gateway else self._submit_here, group)
         return await run_adapted(send, command, None if request.is_probe else request.method)
 

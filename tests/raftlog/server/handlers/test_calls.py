@@ -1,12 +1,13 @@
-"""A handler's command applies once, also if a release between two attempts has added to its arguments."""
+"""A handler's command applies once, also if a release between two attempts has changed its arguments."""
 
 from dataclasses import dataclass, field, make_dataclass
-from typing import NamedTuple
+from decimal import Decimal
+from typing import Annotated, NamedTuple
 
 import pydantic
 import pytest
 
-from raftlog import Context, Delivery, Event, Machine, command, handler
+from raftlog import BadCommand, Context, ConvertedFrom, Delivery, Event, Machine, command, handler
 from tests.raftlog.node.deploying.support import deployer_of, restart, wait_until_in_force
 from tests.support.cluster import client_of, followers_of, leader_of, machine_of, run_cluster
 from tests.support.polling import until
@@ -88,3 +89,84 @@ def test_a_command_applies_once_across_releases_that_add_defaults(old, new) -> N
         assert machine_of(leader_of(world)).booked == 1250
 
     run_cluster(scenario, machine=(first := shop(old, attempts, age="old")))
+
+
+def from_cents(cents: int) -> Decimal:
+    return Decimal(cents) / 100
+
+
+def till(release: str, attempts: list[str], *, age: str) -> type[Machine]:
+    """The old handler books twice before it fails. The new handler books three times."""
+
+    class Till(Machine, emits=[Sold]):
+        name = "Till"
+        bookings: int = 0
+
+        @command
+        def sell(self, context: Context) -> None:
+            context.emit(Sold(1250))
+
+        if release == "converted":
+
+            @command
+            def book(self, clerk: str, price: Annotated[Decimal, ConvertedFrom(from_cents)]) -> None:
+                self.bookings += 1
+
+        elif release == "removed":
+
+            @command
+            def book(self, price: int) -> None:
+                self.bookings += 1
+
+        elif release == "renamed":
+
+            @command(aliases=["book"])
+            def enter(self, clerk: str, price: int) -> None:
+                self.bookings += 1
+
+        elif release == "retyped":
+
+            @command
+            def book(self, clerk: str, price: list[int]) -> None:
+                self.bookings += 1
+
+        else:
+
+            @command
+            def book(self, clerk: str, price: int) -> None:
+                self.bookings += 1
+
+    @handler(Till)
+    async def confirm(sold: Sold, delivery: Delivery) -> None:
+        special = {"converted": ("ann", from_cents(1250)), "removed": (1250,), "retyped": ("ann", [1250])}
+        method = Till.enter if release == "renamed" else Till.book
+        try:
+            for _ in range(2 if age == "old" else 3):
+                await delivery.call(method, *special.get(release, ("ann", 1250)))
+        except BadCommand as error:
+            attempts.append(str(error))
+            raise
+        attempts.append(age)
+        if age == "old":
+            raise OSError("the mail server is down")
+
+    Till.__qualname__ = f"{age}Till"
+    return Till
+
+
+@pytest.mark.parametrize("release", ["converted", "removed", "renamed", "retyped"])
+def test_equal_commands_keep_their_count_across_a_release_or_are_rejected(release) -> None:
+    attempts = []
+    outcome, bookings = ("under another release", 2) if release == "retyped" else ("new", 3)
+
+    async def scenario(world) -> None:
+        await until(lambda: all(deployer_of(host).deployment for host in world.hosts), 30)
+        async with client_of(world, "caller") as client:
+            await client.call(first.sell)
+        await until(lambda: "old" in attempts)
+        await restart(world, till(release, attempts, age="new"), *followers_of(world), leader_of(world))
+        await wait_until_in_force(*world.hosts)
+        await until(lambda: outcome in attempts[-1], 60)
+        assert machine_of(leader_of(world)).bookings == bookings
+
+    run_cluster(scenario, machine=(first := till("first", attempts, age="old")))
