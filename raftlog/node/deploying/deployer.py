@@ -609,13 +609,16 @@ class Deployer:
     def _report_of_runner(self) -> CodeReport:
         state, replica, deployment = self._state, self._replica, self.deployment
         may = replica.may
-        is_usable = may.inspect and not replica.is_to_be_replaced
+        # Without a log, no switch stops the node's class, whatever code is in force. A leader that stands by would
+        # try for ever to hand over to this node, which waits for a snapshot that only a crossing creates.
+        awaits_snapshot = replica.is_to_be_replaced or state.lost_whole_log
+        is_usable = may.inspect and not awaits_snapshot
         introduces = self._introduces(is_usable=is_usable)
         return CodeReport(
             state.group,
             state.term,
             code=self._own_code if is_usable and (introduces or deployment is None) else None,
-            has_state=may.apply and not (replica.is_to_be_replaced or replica.why_fenced),
+            has_state=may.apply and not (awaits_snapshot or replica.why_fenced),
             stage=Stage.RUNS if may.apply else Stage.FAILED,
             is_verified=not self.marks.wants_record,
             marked=self.marks.own,

@@ -390,6 +390,45 @@ async def test_a_removed_attribute_needs_no_approval_and_is_kept(world):
     assert {each["taxes"] for each in kept} == {7}
 
 
+async def crash_all_and_lose_a_log(world, *, keeps_sources):
+    """Deploy `Dearer` in a power failure that destroys the log of the first host. No host has a snapshot."""
+    await pay(world, 3)
+    await asyncio.gather(*(host.crash() for host in world.hosts))
+    damaged = world.hosts[0]
+    platter = damaged.disk.platter
+    segment = min(name for name in platter.names if name.endswith(".seg"))
+    platter.flip(segment, bytes(platter.names[segment].cache).index(b"code:") * 8)  # in the first entry
+    damaged.repair, world.machine = True, Dearer
+    for host in world.hosts:
+        if not keeps_sources:
+            host.codes.stored.clear()
+        await host.start()
+        state = node_of(host).replica(0).raft.state
+        assert (state.lost_whole_log, state.snapshot.index) == (host is damaged, 0)
+
+
+@till_test()
+async def test_a_node_that_has_lost_its_log_does_not_hold_up_a_leader_that_stands_by(world):
+    await crash_all_and_lose_a_log(world, keeps_sources=True)
+    await wait_until_in_force(*world.hosts)
+    assert await pay(world) == [2]
+    await until(lambda: own_fees(world.hosts[0]) == [1, 1, 1, 2], 30)
+
+
+@till_test()
+async def test_a_node_that_has_lost_its_log_is_not_expected_to_take_over_the_state(world):
+    await crash_all_and_lose_a_log(world, keeps_sources=False)
+
+    def named_hosts():
+        problems = " ".join(deployer_of(host).problem for host in world.hosts)
+        return [host for host in world.hosts if f"start {host.name} with the previous release" in problems]
+
+    await until(named_hosts, 30)
+    (named,) = named_hosts()
+    await restart(world, Till, named)
+    assert await fees(world) == [1, 1, 1]
+
+
 @till_test()
 async def test_a_node_without_the_old_sources_takes_the_state_from_a_peer(world):
     await pay(world, 2)

@@ -70,7 +70,7 @@ def deployer_with(code=OTHER, *, last=9, voters=3, number=2, leads=False, standi
     replica.apply_queue.applied, replica.is_to_be_replaced, replica.marks.has_no_past = last, False, False
     replica.apply_queue.table_watch.size = 0
     replica.evidence.return_value, replica.why_fenced = Evidence(), ""
-    replica.level_gate.is_closed = state.is_behind_gate = False
+    replica.level_gate.is_closed = state.is_behind_gate = state.lost_whole_log = False
     replica.apply_queue.table_watch.size = 0
     deployer = Deployer(replica, Mock(), Fake(last=last), lambda *_: None, replica.abandon_proposals)
     if code is OTHER:
