@@ -66,9 +66,14 @@ def acknowledged_to(reports: Reports) -> Index:
     return max(evidence_in(report).results_known_to for report in reports.values())
 
 
-def best_witness(reports: Reports) -> NodeId:
-    """Return the node that knows most of what was acknowledged, and can best reproduce it with the old release."""
-    return max(sorted(reports), key=lambda node: evidence_in(reports[node]).results_known_to)
+def best_witness(reports: Reports, voters: Collection[NodeId]) -> NodeId:
+    """Return the voter that knows most of what was acknowledged, and can best reproduce it with the old release.
+
+    A learner may know more, but cannot lead to pass on its state.
+    """
+    return max(
+        sorted(reports), key=lambda node: (node in voters, evidence_in(reports[node]).results_known_to)
+    )
 
 
 def is_complete(reports: Reports, voters: Collection[NodeId]) -> bool:

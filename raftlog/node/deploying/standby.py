@@ -287,6 +287,8 @@ class Standby:
     @property
     def _remedy(self) -> str:
         """The ways out of a failed replay. The witness may have been removed since, and any voter will do."""
+        if not self._state.is_member:  # the voters that this replica remembers may have left too
+            return "This node has left the group, so see `raftlog status` for the group's members"
         membership = self._state.membership
         member = membership.member(
             self._witness if self._witness in membership.voters else membership.voters[0]

@@ -258,7 +258,9 @@ class Switching:
             self.is_stuck = not any(report.stage is Stage.PREPARING for report in offers.values())
         elif objectors or (verdict.absent and not self._needs_agreement):
             self.is_stuck, self.doubt = True, self._describe_doubt(verdict)
-            self.waits_for = self._describe_remedy(verdict, best_witness(reports), in_force)
+            self.waits_for = self._describe_remedy(
+                verdict, best_witness(reports, membership.voters), in_force
+            )
         elif now >= self._standby_retry_at:
             self._begin(candidate, reports, now, is_orphaned=is_orphaned)
 
@@ -346,7 +348,7 @@ class Switching:
             self.crossing = msgspec.structs.replace(
                 self.crossing,
                 acknowledged_to=known_to,
-                witness=best_witness(reports),
+                witness=best_witness(reports, self._state.membership.voters),
                 is_complete=is_complete(reports, self._voters_since(known_to)),
             )
         self._raft.constrain(holds_log=True)

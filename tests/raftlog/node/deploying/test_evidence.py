@@ -6,7 +6,13 @@ from random import Random
 import pytest
 
 from raftlog.core.deployment import CodeReport, Evidence, Stage
-from raftlog.node.deploying.evidence import acknowledged_to, can_do_without_helper, is_complete, judge_replay
+from raftlog.node.deploying.evidence import (
+    acknowledged_to,
+    best_witness,
+    can_do_without_helper,
+    is_complete,
+    judge_replay,
+)
 
 VOTERS, LAST = (1, 2, 3, 4), 6
 
@@ -68,3 +74,8 @@ def test_a_later_snapshot_settles_the_doubt_of_nodes_whose_replays_have_differed
     assert can_do_without_helper([differed, returned]) is expected
     assert not can_do_without_helper([differed])
     assert not can_do_without_helper([])
+
+
+def test_the_best_witness_is_a_voter_although_a_learner_knows_more():
+    reports = {node: CodeReport(0, 1, evidence=Evidence(results_known_to=node)) for node in (1, 2, 5)}
+    assert best_witness(reports, VOTERS) == 2

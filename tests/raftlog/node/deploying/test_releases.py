@@ -920,6 +920,24 @@ async def test_no_message_asks_for_the_previous_release_on_a_removed_node(world)
     assert await totals(world) == {1: 1}
 
 
+@shop_test()
+async def test_a_replica_that_has_left_its_group_asks_for_no_previous_release(world):
+    """The replica hears of no later membership, so the node that it would name may have left too."""
+    await place(world, 1)
+    await asyncio.sleep(1)
+    await asyncio.gather(*(stop(host, "kill") for host in world.hosts))
+    for host in world.hosts:
+        await start(host, 2)
+    await until(lambda: all(deployer_of(host).stage is Stage.FAILED for host in world.hosts), 30)
+    removed = leader_last(world)[0]
+    replica, changes = node_of(removed).replica(0), [Remove(removed.id)]
+    await node_of(leader_of(world)).request(0, lambda raft, now: raft.propose_membership(changes, now))
+    await until(lambda: not replica.raft.state.is_member, 30)
+    assert "previous release" not in replica.deployer.problem
+    assert "has left the group" in replica.deployer.problem
+    assert "previous release" in deployer_of(leader_of(world)).problem
+
+
 @shop_test(machine=SelfSaving)
 async def test_equal_results_do_not_prove_the_state_of_a_helper(world):
     first, second, _ = leader_last(world)
