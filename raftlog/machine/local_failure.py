@@ -1,5 +1,10 @@
-"""`LocalFailure`, with which a state machine stops its replica instead of returning a result."""
+"""The exceptions that come from one node and not from the user's code, and so must never become a result.
 
+A state machine raises `LocalFailure` to stop its replica.
+"""
+
+import dis
+from types import FrameType
 from typing import Final
 
 LIBRARY_REMEDY: Final = "check this node's SQLite library (`raftlog docs installing`)"
@@ -24,6 +29,40 @@ class Shortage(LocalFailure):
     @classmethod
     def of(cls, error: OSError) -> Shortage:
         return cls(f"a file of the tables cannot be used now ({error.strerror}; {SHORTAGE_REMEDY})")
+
+
+class CallInterrupted(BaseException):
+    """Raised from another thread into a command or query that blocks its state machine for too long.
+
+    This is not an `Exception`, so that `except Exception` in the user's code does not swallow it.
+    """
+
+    def __str__(self) -> str:
+        return "it held up its state machine for too long"
+
+
+def is_local(error: BaseException) -> bool:
+    """Return whether this node has caused an exception within the user's code, so that other replicas may succeed."""
+    if isinstance(error, KeyboardInterrupt):
+        return _comes_from_signal(error)
+    return isinstance(error, MemoryError | CallInterrupted | LocalFailure)
+
+
+def _comes_from_signal(error: BaseException) -> bool:
+    """Return whether a signal raised an exception, on this node only, and not a `raise` statement of the user."""
+    step, is_raised = error.__traceback__, False
+    while step is not None:
+        frame = step.tb_frame
+        # A signal handler gets the interrupted frame as an argument.
+        for value in frame.f_locals.values():
+            if any(
+                type(item) is FrameType and item is frame.f_back
+                for item in (value if type(value) is tuple else [value])
+            ):
+                return True
+        is_raised = dis.opname[frame.f_code.co_code[step.tb_lasti]] == "RAISE_VARARGS"
+        step = step.tb_next
+    return not is_raised
 
 
 def with_disk_remedy(failure: object, remedy: str) -> str:

@@ -4,16 +4,15 @@ Most exceptions of a command become the result FAULT on every replica. A few com
 stop the replica instead (`stops_applying`).
 """
 
-import dis
 from contextlib import suppress
 from dataclasses import dataclass
-from types import FrameType
 from typing import NamedTuple
 
 from raftlog.core.deployment import Code, Marked, Record
 from raftlog.core.ids import Index, Micros
 from raftlog.machine.atomic.limits import TableLimitExceeded
-from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.local_failure import CallInterrupted as CallInterrupted
+from raftlog.machine.local_failure import is_local
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.rollback import NOTHING_CHANGED
 from raftlog.machine.serialization import split_call
@@ -24,16 +23,6 @@ from raftlog.util.tracebacks import describe_with_line
 
 MIGRATION_MANUAL = "`raftlog docs class-upgrades#a-migration-that-fails`"
 """Part of the warning about a failed migration, by which a reload recognizes that warning."""
-
-
-class CallInterrupted(BaseException):
-    """Raised from another thread into a command or query that blocks its state machine for too long.
-
-    This is not an `Exception`, so that `except Exception` in the user's code does not swallow it.
-    """
-
-    def __str__(self) -> str:
-        return "it held up its state machine for too long"
 
 
 class QueryCancelled(BaseException):
@@ -89,26 +78,9 @@ def stops_applying(error: BaseException, level: int) -> bool:
             error, MemoryError | RecursionError | OSError
         )
         return not is_ordinary or isinstance(error, NewerCommandVersion)
-    if isinstance(error, KeyboardInterrupt):
-        return level < RELEASE_0_4 or _comes_from_signal(error)
-    return isinstance(error, MemoryError | NewerCommandVersion | CallInterrupted | LocalFailure | UnknownZone)
-
-
-def _comes_from_signal(error: BaseException) -> bool:
-    """Return whether a signal raised an exception, on this node only, and not a `raise` statement of the command."""
-    step, is_raised = error.__traceback__, False
-    while step is not None:
-        frame = step.tb_frame
-        # A signal handler gets the interrupted frame as an argument.
-        for value in frame.f_locals.values():
-            if any(
-                type(item) is FrameType and item is frame.f_back
-                for item in (value if type(value) is tuple else [value])
-            ):
-                return True
-        is_raised = dis.opname[frame.f_code.co_code[step.tb_lasti]] == "RAISE_VARARGS"
-        step = step.tb_next
-    return not is_raised
+    if isinstance(error, KeyboardInterrupt) and level < RELEASE_0_4:
+        return True
+    return is_local(error) or isinstance(error, NewerCommandVersion | UnknownZone)
 
 
 def needs_state_digest(error: BaseException) -> bool:

@@ -28,6 +28,7 @@ from msgspec import NODEFAULT, UNSET, Raw
 from msgspec import inspect as shapes
 from msgspec.msgpack import Decoder, encode
 
+from raftlog.machine.local_failure import is_local
 from raftlog.machine.values.conversions import CONVERTED_PREFIX, Converted, conversion_of
 from raftlog.machine.values.models import is_root_model
 from raftlog.machine.values.nodes import (
@@ -466,9 +467,10 @@ class _Converted(Codec):
         try:
             # The caller gets what a later decoding of the new bytes will give, which also checks the type.
             return self._new.decode(Raw(self._new.encode(self._node.convert(former))))
-        except MemoryError, OSError, RecursionError, UnknownZone:  # other hosts may succeed
-            raise
-        except Exception as error:  # noqa: BLE001 - the user's function
+        except BaseException as error:
+            if is_local(error) or isinstance(error, OSError | RecursionError | UnknownZone):
+                raise  # other hosts may succeed
+            # Nothing is awaited here, so even a `CancelledError` is the function's own.
             raise Mismatch(
                 f"{self._node.name[1:]}() cannot convert the value: {describe_error(error)}"
             ) from None

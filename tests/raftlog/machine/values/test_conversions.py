@@ -1,7 +1,9 @@
 """`ConvertedFrom` converts each value of the former type exactly once, or the value is rejected."""
 
+import asyncio
 import itertools
 import re
+import signal
 from dataclasses import dataclass
 from decimal import Decimal
 from enum import IntEnum
@@ -28,6 +30,7 @@ from raftlog.core.deployment import Deployment
 from raftlog.machine.call_history import call_history
 from raftlog.machine.call_layout import compare, outline_of, why_misread
 from raftlog.machine.json_calls import read_arguments, result_form
+from raftlog.machine.local_failure import CallInterrupted, LocalFailure
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_kinds import unwrapped_machine
@@ -276,6 +279,40 @@ def test_a_call_is_converted_only_if_it_has_the_former_type() -> None:
 
 def test_a_call_that_the_function_rejects_is_malformed() -> None:
     assert "ZeroDivisionError" in Till().check(msgspec.msgpack.encode(["share", 0]))
+
+
+def raising(error: type[BaseException]) -> Any:
+    def to_error(number: int) -> int:
+        raise error
+
+    return Annotated[int, ConvertedFrom(to_error)]
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, asyncio.CancelledError, SystemExit, GeneratorExit])
+def test_any_exception_of_the_function_rejects_the_call_or_the_release(error) -> None:
+    annotation, problem = raising(error), f"cannot convert the value: {error.__name__}"
+
+    class Meter(Machine):
+        @command
+        def add(self, number: annotation) -> None: ...
+
+    assert problem in Meter().check(msgspec.msgpack.encode(["add", 1]))
+    with pytest.raises(SnapshotRefused, match=problem):
+        converted(int, 1, annotation)
+
+
+@pytest.mark.parametrize("error", [CallInterrupted, LocalFailure, MemoryError, OSError, RecursionError])
+def test_a_failure_of_one_node_does_not_reject_the_value(error) -> None:
+    with pytest.raises(error):
+        decoder(raising(error), STATE)(msgspec.msgpack.encode(1))
+
+
+def test_a_signal_during_a_conversion_does_not_reject_the_value() -> None:
+    def to_signal(number: int) -> None:
+        signal.default_int_handler(signal.SIGINT, None)
+
+    with pytest.raises(KeyboardInterrupt):
+        decoder(Annotated[None, ConvertedFrom(to_signal)], STATE)(msgspec.msgpack.encode(1))
 
 
 def test_json_has_only_the_new_type_and_name() -> None:
