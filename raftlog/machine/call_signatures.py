@@ -35,6 +35,7 @@ from raftlog.machine.method import ADAPTED, Call, declaration_of, read_call_name
 from raftlog.machine.result import Kind, Result, UnknownCallRefusal, refusal
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.machine.values.codec import array_head
+from raftlog.machine.values.conversions import CANNOT_CONVERT
 
 STAMP_SHIFT: Final = 32
 MAX_VERSION: Final = (1 << STAMP_SHIFT) - 1
@@ -144,6 +145,9 @@ class Adaptation:
 
 def not_in_force(problem: str) -> Result:
     """Return the result of a call that only another class can run."""
+    if CANNOT_CONVERT in problem:  # the caller's class is the older class, so no deployment will help
+        reason = f"{NOT_IN_FORCE}{problem}. Nothing was applied: send a value that the conversion accepts"
+        return refusal(Kind.FAILED, reason)
     reason = (
         f"{NOT_IN_FORCE}{problem}. Nothing was applied: call again once the caller's class is deployed (see "
         "`raftlog status`), or change the call"

@@ -29,7 +29,7 @@ from msgspec import inspect as shapes
 from msgspec.msgpack import Decoder, encode
 
 from raftlog.machine.local_failure import is_local
-from raftlog.machine.values.conversions import CONVERTED_PREFIX, Converted, conversion_of
+from raftlog.machine.values.conversions import CANNOT_CONVERT, CONVERTED_PREFIX, Converted, conversion_of
 from raftlog.machine.values.models import is_root_model
 from raftlog.machine.values.nodes import (
     OBJECT_TYPES,
@@ -471,9 +471,7 @@ class _Converted(Codec):
             if is_local(error) or isinstance(error, OSError | RecursionError | UnknownZone):
                 raise  # other hosts may succeed
             # Nothing is awaited here, so even a `CancelledError` is the function's own.
-            raise Mismatch(
-                f"{self._node.name[1:]}() cannot convert the value: {describe_error(error)}"
-            ) from None
+            raise Mismatch(f"{self._node.name[1:]}{CANNOT_CONVERT}{describe_error(error)}") from None
 
 
 def converted_start(node: Converted) -> bytes:

@@ -15,6 +15,8 @@ from raftlog.util.annotations import hints_of, signature_of
 
 CONVERTED_PREFIX: Final = "#"
 """Begins the name in the wrapper of a converted value. No class has such a name."""
+CANNOT_CONVERT: Final = "() cannot convert the value: "
+"""Stands between a function's name and its exception, in the reason for rejecting a value."""
 
 
 class ConvertedFrom:

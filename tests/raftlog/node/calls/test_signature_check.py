@@ -5,12 +5,12 @@ import enum
 import json
 from dataclasses import asdict, dataclass
 from random import Random
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 import pytest
 
-from raftlog import BadCommand, CallFailed, Machine, command, encode_call, query
+from raftlog import BadCommand, CallFailed, ConvertedFrom, Machine, command, encode_call, query
 from raftlog.client import Ok
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.call_signatures import signatures_of
@@ -255,6 +255,56 @@ def test_the_same_calls_succeed_once_their_class_is_deployed() -> None:
             await deploy(world, New)
             refund, by_card, in_yen, quote = [await call() for call in calls.values()]
         assert (refund, by_card["way"], in_yen["currency"], quote["tip"]) == (1, "card", "JPY", "small")
+
+    run(scenario)
+
+
+def to_weekday(day: int) -> str:
+    return ("Monday", "Tuesday")[day]
+
+
+class Weekly(Old):
+    name = "Till"
+
+    @command
+    def close(self, day: Annotated[str, ConvertedFrom(to_weekday)], note: str = "") -> int:
+        return len(day)
+
+
+def test_an_old_caller_learns_why_a_conversion_rejects_its_value() -> None:
+    async def scenario(world) -> None:
+        await deploy(world, Weekly)
+        async with client_of(world, "caller", deadline=30) as client:
+            keyed = client.options(idempotency_key="close")
+            with pytest.raises(BadCommand, match=r"to_weekday\(\) cannot convert.*IndexError") as caught:
+                await keyed.call(Old.close, 9)
+            assert "call again" not in str(caught.value)
+            assert not caught.value.refusal.retry_after
+            assert await keyed.call(Old.close, 0) == len("Monday")
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, asyncio.CancelledError])
+def test_a_conversion_that_raises_no_ordinary_exception_fails_only_its_call(error) -> None:
+    def to_text(day: int) -> str:
+        if day < 0:
+            raise error
+        return str(day)
+
+    class Strict(Old):
+        name = "Till"
+
+        @command
+        def close(self, day: Annotated[str, ConvertedFrom(to_text)], note: str = "") -> int:
+            return int(day)
+
+    async def scenario(world) -> None:
+        await deploy(world, Strict)
+        async with client_of(world, "caller", deadline=30) as client:
+            with pytest.raises(BadCommand, match=error.__name__):
+                await client.call(Old.close, -1)
+            assert await client.call(Old.close, 1) == 1
 
     run(scenario)
 
