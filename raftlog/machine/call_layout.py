@@ -38,7 +38,7 @@ from raftlog.machine.values.codec import (
     conversion_in,
     map_head,
 )
-from raftlog.machine.values.conversions import CONVERTED_PREFIX, conversion_of
+from raftlog.machine.values.conversions import conversion_of, function_in
 from raftlog.machine.values.models import is_constant_factory
 from raftlog.machine.values.nodes import (
     OBJECT_TYPES,
@@ -326,7 +326,7 @@ class _Gap(Enum):
 
 def _gaps(writer: Part, reader: Part, path: str, label: str) -> Iterator[tuple[_Gap, str, str]]:
     """Yield the differences between two layouts, each with its path and the same place for people."""
-    if conversions := [each for each in writer.alternatives if _is_converted(each)]:
+    if conversions := [each for each in writer.alternatives if function_in(each.name)]:
         # The writer only reads the former types.
         writer = msgspec.structs.replace(writer, alternatives=(conversions[-1],))
         if all(each.name != conversions[-1].name for each in reader.alternatives):
@@ -364,10 +364,6 @@ def _gaps(writer: Part, reader: Part, path: str, label: str) -> Iterator[tuple[_
                     yield _Gap.UNDECODABLE, _path_of(own, at, path), _within(label, part, at)
 
 
-def _is_converted(layout: Layout) -> bool:
-    return layout.name.startswith(CONVERTED_PREFIX)
-
-
 def _may_decode(reader: Layout, writer: Layout) -> bool:
     """Return whether one type may decode the values of another. An outline lacks the values of enums and literals."""
     if "Any" in (reader.name, writer.name):
@@ -388,7 +384,7 @@ def _counterpart(own: Layout, writer: Part, reader: Part) -> Layout | None:
     candidates = [each for each in reader.alternatives if each.form in forms]
     same = (each for each in candidates if each.name == own.name or each.tag == own.tag is not None)
     names = {each.name for each in writer.alternatives}
-    renamed = (each for each in candidates if each.name not in names and not _is_converted(each))
+    renamed = (each for each in candidates if each.name not in names and not function_in(each.name))
     return next(chain(same, renamed), None)
 
 
@@ -498,9 +494,9 @@ class _Fitting:
         candidates = _candidates(content, accepted.alternatives)
         same = (each for each in candidates if each.name == sent.name or each.tag == sent.tag is not None)
         if (target := next(same, None)) is None:
-            if _is_converted(sent):
+            if function_in(sent.name):
                 raise UnknownPart(f"the new type of `{label}`")
-            candidates = [each for each in candidates if not _is_converted(each)]
+            candidates = [each for each in candidates if not function_in(each.name)]
             if sent.is_wrapped or (sent.tag is not None and _has_rival(sent, own_types)):
                 raise UnknownPart(
                     f"{sent.name} in `{label}`"

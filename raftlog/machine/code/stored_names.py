@@ -42,7 +42,7 @@ from raftlog.machine.values.codec import (
     conversion_in,
     map_head,
 )
-from raftlog.machine.values.conversions import CONVERTED_PREFIX, conversion_of
+from raftlog.machine.values.conversions import conversion_of, function_in
 from raftlog.machine.values.models import is_constant_factory
 from raftlog.machine.values.nodes import OBJECT_TYPES, ModelType, classes_of, unwrapped
 from raftlog.machine.values.renames import StoredKeys, first_name
@@ -255,8 +255,8 @@ class ChangedMeanings:
             _layout_of(type_tree(self._types[attribute]), kept)
         layout, names = [*self._layouts.get(attribute, ())], {shape.name for shape in kept.values()}
         for shape in map(self._shapes.__getitem__, layout):
-            if _conversion_name(shape.name) and shape.name not in names:
-                return shape.name.removeprefix(CONVERTED_PREFIX)
+            if function_in(shape.name) and shape.name not in names:
+                return function_in(shape.name)
             layout += (each for part in shape.parts.values() for each in part)
         return ""
 
@@ -302,16 +302,14 @@ class ChangedMeanings:
             (self._shapes[shape], node)
             for shape in old
             for node in _alternatives(new)
-            if _conversion_name(self._shapes[shape].name) == _conversion_name(codec_of(node, STATE).name)
+            if function_in(self._shapes[shape].name) == function_in(codec_of(node, STATE).name)
         ]
         for shape, node in pairs:
             if len(pairs) == 1 or shape.name == codec_of(node, STATE).name:
                 self._renames |= _renamed(shape, _shape_of(node, {}))
         searches = [search for pair in pairs if (search := self._search_for_pair(*pair))]
-        if lost := {_conversion_name(self._shapes[shape].name) for shape in old} - {
-            "",
-            *(pair[0].name for pair in pairs),
-        }:
+        unread = {self._shapes[shape].name for shape in old} - {shape.name for shape, _ in pairs}
+        if lost := set(filter(function_in, unread)):
             searches.append(partial(_find_converted, lost))
         if not searches:
             return None
@@ -349,14 +347,10 @@ class ChangedMeanings:
         return search
 
 
-def _conversion_name(name: str) -> str:
-    return name if name.startswith(CONVERTED_PREFIX) else ""
-
-
 def _find_converted(names: Collection[str], data: bytes | Raw) -> str:
     if (name := conversion_in(data)) not in names:
         return ""
-    return f"result of {name[1:]}() would be read as another type: keep its ConvertedFrom"
+    return f"result of {function_in(name)}() would be read as another type: keep its ConvertedFrom"
 
 
 def _search_for_members(old: _Shape, new: _Shape, *, is_flag: bool) -> _Search | None:

@@ -20,7 +20,7 @@ from raftlog.machine.code.stored_names import (
 from raftlog.machine.saving.encoded_values import Container, Data, container_in, values_in
 from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.values.codec import STATE, TYPE_KEY, Codec, codec_of
-from raftlog.machine.values.conversions import CONVERTED_PREFIX, conversion_of
+from raftlog.machine.values.conversions import conversion_of, function_in
 from raftlog.machine.values.nodes import OBJECT_TYPES, JsonType, children
 
 split_fields = msgspec.msgpack.Decoder(dict[str, Raw]).decode
@@ -57,7 +57,7 @@ class Place:
             name, content = None, data
         if (container := container_in(content)) is not None:
             for form in self.forms:
-                is_bare = name is None and not form.codec.name.startswith(CONVERTED_PREFIX)
+                is_bare = name is None and not function_in(form.codec.name)
                 if form.is_map is container.is_map and (is_bare or name == form.codec.name):
                     if len(self.forms) == 1 or form.has_tag_of(content, container):
                         return form, container, content

@@ -29,7 +29,7 @@ from msgspec import inspect as shapes
 from msgspec.msgpack import Decoder, encode
 
 from raftlog.machine.local_failure import is_local
-from raftlog.machine.values.conversions import CANNOT_CONVERT, CONVERTED_PREFIX, Converted, conversion_of
+from raftlog.machine.values.conversions import CANNOT_CONVERT, Converted, conversion_of, function_in
 from raftlog.machine.values.models import is_root_model
 from raftlog.machine.values.nodes import (
     OBJECT_TYPES,
@@ -461,7 +461,7 @@ class _Converted(Codec):
         # A former type such as `Any` would take the wrapper of a renamed function for a value.
         if (name := conversion_in(content)) and not conversion_of(self._node.former):
             raise Mismatch(
-                f"The value was converted by {name[1:]:.60}(), which ConvertedFrom must still name"
+                f"The value was converted by {function_in(name):.60}(), which ConvertedFrom must still name"
             )
         former = self._former.decode(data)
         try:
@@ -471,7 +471,8 @@ class _Converted(Codec):
             if is_local(error) or isinstance(error, OSError | RecursionError | UnknownZone):
                 raise  # other hosts may succeed
             # Nothing is awaited here, so even a `CancelledError` is the function's own.
-            raise Mismatch(f"{self._node.name[1:]}{CANNOT_CONVERT}{describe_error(error)}") from None
+            function = self._node.convert.__name__
+            raise Mismatch(f"{function}{CANNOT_CONVERT}{describe_error(error)}") from None
 
 
 def converted_start(node: Converted) -> bytes:
@@ -483,7 +484,7 @@ def conversion_in(data: Any) -> str:
     """Return the name in the wrapper of a converted value, or "" for any other encoded value."""
     if memoryview(data)[: len(_WRAPPER_START)] == _WRAPPER_START:
         with suppress(ValueError):
-            if (name := _decode_text(_split_map(data)[TYPE_KEY])).startswith(CONVERTED_PREFIX):
+            if function_in(name := _decode_text(_split_map(data)[TYPE_KEY])):
                 return name
     return ""
 

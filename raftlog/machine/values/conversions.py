@@ -13,7 +13,7 @@ from msgspec import inspect as shapes
 
 from raftlog.util.annotations import hints_of, signature_of
 
-CONVERTED_PREFIX: Final = "#"
+_PREFIX: Final = "#"
 """Begins the name in the wrapper of a converted value. No class has such a name."""
 CANNOT_CONVERT: Final = "() cannot convert the value: "
 """Stands between a function's name and its exception, in the reason for rejecting a value."""
@@ -92,7 +92,7 @@ class Converted(shapes.Metadata, kw_only=True):
 
     @classmethod
     def of(cls, node: shapes.Type, former: shapes.Type, convert: Callable[[Any], Any]) -> Converted:
-        content = type(CONVERTED_PREFIX + convert.__name__, (tuple,), {})
+        content = type(_PREFIX + convert.__name__, (tuple,), {})
         wrapped = shapes.NamedTupleType(content, (shapes.Field("value", "value", node),))
         return cls(node, former=former, convert=convert, wrapped=wrapped)
 
@@ -100,6 +100,11 @@ class Converted(shapes.Metadata, kw_only=True):
     def name(self) -> str:
         """The name in the wrapper."""
         return self.wrapped.cls.__name__
+
+
+def function_in(name: str) -> str:
+    """Return the name of the function that a wrapper's name stands for, or "" if the wrapper is no conversion's."""
+    return name.removeprefix(_PREFIX) if name.startswith(_PREFIX) else ""
 
 
 def conversion_of(node: shapes.Type) -> Converted | None:
