@@ -21,8 +21,16 @@ from raftlog.machine.serialization import (
     why_unsupported,
 )
 from raftlog.machine.value_encoders import ResultEncoder
+from raftlog.machine.values.conversions import ConvertedFrom
 from raftlog.machine.values.object_fields import SCALAR_TYPES
-from raftlog.machine.values.renames import InvalidRename, RenamedFrom, renames_in, split_rename, with_rename
+from raftlog.machine.values.renames import (
+    InvalidRename,
+    RenamedFrom,
+    marks_within,
+    renames_in,
+    split_rename,
+    with_rename,
+)
 from raftlog.past.levels import RELEASE_0_2
 from raftlog.util.annotations import annotations_of, hints_of, signature_of
 from raftlog.util.picklable_error import Portable
@@ -312,11 +320,13 @@ class _ErrorEncoding:
 
 def sent_fields(error: type[MachineError]) -> list[tuple[str, Any, Any]]:
     """Return the name, type and default of each value that is sent for an error class."""
-    hints = hints_of(error)
+    hints = _types_in(error)
     if error._parameters is not None:
         is_needed = any(_type_of(parameter, hints) is object for parameter in error._parameters)
         with suppress(NameError):  # the fields may tell the types as well
-            hints |= hints_of(error.__init__, may_import=is_needed)
+            for name, kind in _types_in(error.__init__, may_import=is_needed).items():
+                if _has_conversion(kind) or not _has_conversion(hints.get(name)):
+                    hints[name] = kind
         fields = [
             (parameter.name, _type_of(parameter, hints), _default(parameter))
             for parameter in error._parameters
@@ -332,6 +342,20 @@ def sent_fields(error: type[MachineError]) -> list[tuple[str, Any, Any]]:
         (name, with_rename(kind, renames.get(name)), msgspec.field() if at <= last_required else default)
         for at, (name, kind, default) in enumerate(fields)
     ]
+
+
+def _types_in(owner: Any, *, may_import: bool = True) -> dict[str, Any]:
+    """Return the types in a class or function. Only a type with `ConvertedFrom` keeps its marks, except a rename."""
+    hints = hints_of(owner, may_import=may_import)
+    if ConvertedFrom.is_used:
+        for name, hint in hints_of(owner, include_extras=True, may_import=may_import).items():
+            if _has_conversion(hint):
+                hints[name] = split_rename(hint)[0]
+    return hints
+
+
+def _has_conversion(hint: Any) -> bool:
+    return ConvertedFrom.is_used and any(marks_within(hint, ConvertedFrom))
 
 
 def _renames_of(error: type[MachineError], names: Sequence[str]) -> dict[str, RenamedFrom]:

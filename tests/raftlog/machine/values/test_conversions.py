@@ -18,6 +18,7 @@ from raftlog import (
     ConvertedFrom,
     Event,
     Machine,
+    MachineError,
     RenamedFrom,
     Table,
     check_upgrade,
@@ -27,8 +28,11 @@ from raftlog import (
 )
 from raftlog.checks.release.old_clients import check_old_subscribers
 from raftlog.core.deployment import Deployment
+from raftlog.core.versions import LEVEL
 from raftlog.machine.call_history import call_history
 from raftlog.machine.call_layout import compare, outline_of, why_misread
+from raftlog.machine.call_signatures import why_outputs_differ
+from raftlog.machine.errors import encode_error
 from raftlog.machine.json_calls import read_arguments, result_form
 from raftlog.machine.local_failure import CallInterrupted, LocalFailure
 from raftlog.machine.saving.stream_format import SnapshotRefused
@@ -275,6 +279,47 @@ def test_a_call_is_converted_only_if_it_has_the_former_type() -> None:
     assert Till.pay.call.decode(encode_call(Till.pay, 2)).price == 2
     assert Till.pay.call.decode_result(OldTill.pay.call.encode_result(2)) == 200
     assert Till.pay.call.decode_result(Till.pay.call.encode_result(2)) == 2
+
+
+def short_with_field(kind: Any) -> type[MachineError]:
+    class Short(MachineError):
+        missing: Annotated[kind, RenamedFrom("lacking")]
+
+    return Short
+
+
+def short_with_parameter(kind: Any) -> type[MachineError]:
+    class Short(MachineError):
+        def __init__(self, missing: kind) -> None:
+            self.missing = missing
+
+    return Short
+
+
+def short_with_both(kind: Any) -> type[MachineError]:
+    class Short(MachineError):
+        missing: kind
+
+        def __init__(self, missing: int) -> None:
+            self.missing = missing
+
+    return Short
+
+
+@pytest.mark.parametrize("short", [short_with_field, short_with_parameter, short_with_both])
+def test_the_field_of_an_error_is_converted_once_and_never_back(short) -> None:
+    def withdrawal(error: type[MachineError]) -> Any:
+        class Account(Machine):
+            @command(errors=[error])
+            def withdraw(self) -> None: ...
+
+        return Account.withdraw.call
+
+    old_error, new_error = short(int), short(Cents)
+    old, new = withdrawal(old_error), withdrawal(new_error)
+    assert new.decode_error(encode_error(old_error(2), LEVEL)).missing == 200
+    assert new.decode_error(encode_error(new_error(2), LEVEL)).missing == 2
+    assert "nothing converts back" in why_outputs_differ(new.outputs, old, "withdraw")
 
 
 def test_a_call_that_the_function_rejects_is_malformed() -> None:
