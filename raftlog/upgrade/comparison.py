@@ -156,12 +156,7 @@ class Comparison:
         return None
 
     def _diff_answers(self, command: RecordedCommand, was: Answer, now: Answer) -> Difference | None:
-        if was.kind is not now.kind:
-            return Difference("", was.text, now.text)
-        old, new = (side.calls.get(method_name_in(command.body)) for side in (self.old, self.new))
-        if old is not None and new is not None and old.result.conversions != new.result.conversions:
-            return None
-        return self._differ.first_difference(was.leaves, now.leaves)
+        return self._differ.first_difference(method_name_in(command.body), was, now)
 
     def _find_state(self, was: Recording, now: Recording, end: int) -> BehaviorChange | None:
         """Find the first command before `end` after which the states differ, narrowing the range with each replay."""

@@ -4,19 +4,31 @@ Results and states are compared as *leaves*: scalar values with their paths, suc
 
 Only the old version's leaves are compared, since new ones have no counterpart. A renamed enum member with the same
 value counts as equal, and so does a renamed field that is encoded by position. Values with a new `ConvertedFrom` are
-not compared.
+not compared. A path does not name a union's member, so a field of the same name in another member is also skipped.
 """
 
 import re
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
 import msgspec
 
+from raftlog.machine.result import Kind
 from raftlog.upgrade.flatten import LENGTH, MEMBER, QUERY, Leaves
+from raftlog.upgrade.replay import Answer
 from raftlog.upgrade.schema import MethodSchema, Schema, TypeSchema
 
 _STEP = re.compile(r"\.[^.\[#]+|\[(?:'(?:[^'\\]|\\.)*'|\"(?:[^\"\\]|\\.)*\"|[^\]]*)\]|#|[^.\[#]+")
 """Matches one step of a leaf's path, such as `.price` or `[12]`."""
+_STRING = r"'(?:[^'\\]|\\.)*'|\"(?:[^\"\\]|\\.)*\""
+_ARGUMENTS = rf"\((?:{_STRING}|[^'\"])*\)"
+_ITEM = rf"(?:\[(?:{_STRING}|[^'\"\]])*\]|\.[^.\[#]+)"
+"""Matches the step to any item of a container. The keys of a dict that fits a `TypedDict` look like fields."""
+
+type _Scope = tuple[str, str]
+"""The leaves among which a path counts: a command's name with an error's name or "", or one of the next two."""
+_STATE: _Scope = ("", "state")
+_EVENTS: _Scope = ("", "events")
 
 
 class Difference(msgspec.Struct, frozen=True):
@@ -41,23 +53,19 @@ class Differ:
             {name for kind in side.types() for name in kind.members.values()} for side in (old, new)
         ]
         self._moved = dict(_renamed_by_position(old, new))
-        self._converted = {step for step, _ in _conversions(new) - _conversions(old)}
-        self._converted_in_events = tuple(
-            f" {name}[{at}]"
-            for name, kind in new.events.items()
-            for at, field in enumerate(kind.parts)
-            if f".{field}" in self._converted
-        )
-        """The converted fields of events, such as ` Paid[0]`, because a leaf's path names those by position."""
+        self._converted = _ConvertedPaths(old, new)
 
-    def first_difference(self, was: Leaves, now: Leaves) -> Difference | None:
-        """Return the first leaf that differs or is missing in the new version, or None."""
-        return next(self._differences(was, now), None)
+    def first_difference(self, method: str, was: Answer, now: Answer) -> Difference | None:
+        """Return the first leaf of a command's outcome that differs or is missing in the new version, or None."""
+        if was.kind is not now.kind:
+            return Difference("", was.text, now.text)
+        error = was.leaves.get("", "") if was.kind is Kind.ERROR else ""
+        return next(self._differences(was.leaves, now.leaves, self._converted.in_answer(method, error)), None)
 
     def first_changed(self, was: Leaves, now: Leaves) -> Difference | None:
         """Return the first leaf that differs, or None. Removed attributes and fields are allowed, and so ignored."""
         steps: set[str] | None = None
-        for difference in self._differences(was, now):
+        for difference in self._differences(was, now, self._converted.in_state):
             if difference.new is None and not difference.query:
                 steps = _all_paths(now) if steps is None else steps
                 if _is_removed_field(difference.path, now, steps):
@@ -65,9 +73,9 @@ class Differ:
             return difference
         return None
 
-    def _differences(self, was: Leaves, now: Leaves) -> Iterator[Difference]:
+    def _differences(self, was: Leaves, now: Leaves, converted: re.Pattern[str]) -> Iterator[Difference]:
         for place, text in was.items():
-            if self._converted and self._is_converted(place):
+            if converted.match(place):
                 continue
             new_text = now.get(place)
             if new_text is None and self._moved:
@@ -75,16 +83,34 @@ class Differ:
             if new_text != text and not (new_text is not None and self._is_renamed_member(text, new_text)):
                 yield Difference(place, text, new_text)
 
-    def _is_converted(self, place: str) -> bool:
-        is_in_event = any(field in place for field in self._converted_in_events)
-        return is_in_event or not self._converted.isdisjoint(_STEP.findall(place))
-
     def _is_renamed_member(self, was: str, now: str) -> bool:
         """Return whether two leaves are the same enum member under an old and a new name."""
         old_member, new_member = MEMBER.fullmatch(was), MEMBER.fullmatch(now)
         if old_member is None or new_member is None or old_member[2] != new_member[2]:
             return False
         return old_member[1] not in self._members[1] and new_member[1] not in self._members[0]
+
+
+class _ConvertedPaths:
+    """Patterns that match the path of each leaf within a value that has a new `ConvertedFrom`."""
+
+    def __init__(self, old: Schema, new: Schema) -> None:
+        paths = defaultdict[_Scope, list[str]](list)
+        for scope, path, _ in sorted(set(_conversions(new)) - set(_conversions(old))):
+            paths[scope].append(path)
+        self.in_state = _any_of(paths.pop(_STATE, ()))
+        events = paths.pop(_EVENTS, [])
+        self._in_events = _any_of(events)
+        self._in_answers = {scope: _any_of([*own, *events]) for scope, own in paths.items()}
+
+    def in_answer(self, method: str, error: str) -> re.Pattern[str]:
+        """Return the pattern for a command's events and for its result, or for its error if `error` has a name."""
+        return self._in_answers.get((method, error), self._in_events)
+
+
+def _any_of(paths: Iterable[str]) -> re.Pattern[str]:
+    """Compile a pattern that matches these paths and the paths below them. Without paths, nothing matches."""
+    return re.compile("|".join(rf"{path}(?=[.\[#]|$)" for path in paths) or "(?!)")
 
 
 def _all_paths(leaves: Leaves) -> set[str]:
@@ -108,11 +134,36 @@ def _is_removed_field(place: str, now: Leaves, steps: set[str]) -> bool:
     return False
 
 
-def _conversions(schema: Schema) -> set[tuple[str, str]]:
-    """Return the path step of each converted attribute or field, with the name of its function."""
-    objects = (kind for kind in schema.types() if kind.kind == "object")
-    fields = [(f".{name}", part) for kind in objects for name, part in kind.parts.items()]
-    return {(step, name) for step, kind in (*schema.attributes.items(), *fields) for name in kind.conversions}
+def _conversions(schema: Schema) -> Iterator[tuple[_Scope, str, str]]:
+    """Yield the scope of each converted value, the pattern of its path, and the name of its function."""
+    roots = [(_STATE, re.escape(name), kind) for name, kind in schema.attributes.items()]
+    for name, kind in schema.events.items():
+        roots.append((_EVENTS, rf"event\[\d+\] {re.escape(name)}", kind))
+    for name, call in schema.calls.items():
+        if call.is_query:
+            query = QUERY + re.escape(name) + _ARGUMENTS
+            roots += ((_STATE, query, kind) for kind in (call.result, *call.errors.values()))
+        else:
+            roots += (((name, error), "", kind) for error, kind in {"": call.result, **call.errors}.items())
+    for scope, root, kind in roots:
+        for path, function in _conversions_within(kind, root):
+            yield scope, path, function
+
+
+def _conversions_within(kind: TypeSchema, path: str) -> Iterator[tuple[str, str]]:
+    if kind.conversion:
+        yield path, kind.conversion
+    for at, (name, part) in enumerate(kind.parts.items()):
+        match kind.kind:
+            case "object":  # a path has an event's fields by position
+                step = rf"(?:\.{re.escape(name)}|\[{at}\])" if kind.by_position else rf"\.{re.escape(name)}"
+            case "tuple":
+                step = rf"\[{at}\]"
+            case "union":
+                step = ""
+            case _:
+                step = _ITEM
+        yield from _conversions_within(part, path + step)
 
 
 def _renamed_by_position(old: Schema, new: Schema) -> Iterator[tuple[str, str]]:

@@ -20,6 +20,7 @@ import msgspec
 import xxhash
 from msgspec import inspect as types
 
+from raftlog.machine.errors import error_shapes
 from raftlog.machine.masking import secret_positions
 from raftlog.machine.method import Method
 from raftlog.machine.state_kinds import traits_of
@@ -96,6 +97,8 @@ class MethodSchema(msgspec.Struct, frozen=True):
     """The names in the method's `shard_by`; empty for a function, and None without `shard_by`."""
     secrets: tuple[int, ...] = ()
     """The positions of the parameters that no message may show."""
+    errors: dict[str, TypeSchema] = {}
+    """The declared errors and their known subclasses, by name."""
 
     @property
     def signature(self) -> str:
@@ -156,6 +159,7 @@ def _call(machine: type[Machine], method: Method[..., ..., Any]) -> MethodSchema
         lines=line_hashes(function.__code__),
         key_paths=None if call.shard_rule is None else call.shard_rule.paths,
         secrets=secret_positions(call),
+        errors={name: _type_of(shape) for name, shape in error_shapes(call.errors).items()},
     )
 
 

@@ -31,7 +31,7 @@ from raftlog.machine.event import Emitted, Position
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.typed_machine import method_name_in
 from raftlog.machine.undo import CommandIds, OriginalRun, UndoneRun
-from raftlog.upgrade.diff import Differ, Difference
+from raftlog.upgrade.diff import Differ
 from raftlog.upgrade.flatten import typed_dicts_of
 from raftlog.upgrade.replay import Answer, answer_of
 from raftlog.upgrade.schema import Schema, schema_of
@@ -160,10 +160,9 @@ def compare(
         now = EntryOutcome(list(step.results), list(step.emitted))
         # Compare bytes first, which is cheap. Decode only what differs: two encodings may still mean the same.
         for ordinal, old, new in _differing_outcomes(step, first, was, now):
-            if (
-                difference := _first_difference(differ, reference.explain(old), replay.explain(new))
-            ) is not None:
-                calls = filter(None, (schema.calls.get(method_name_in(old.body)) for schema in schemas))
+            method = method_name_in(old.body)
+            if difference := differ.first_difference(method, reference.explain(old), replay.explain(new)):
+                calls = filter(None, (schema.calls.get(method) for schema in schemas))
                 changed = Changed(
                     command=describe(
                         differences.machine,
@@ -340,11 +339,3 @@ def _by_ordinal(events: list[Emitted]) -> dict[int, list[Emitted]]:
     for event in events:
         by_ordinal.setdefault(event.ordinal, []).append(event)
     return by_ordinal
-
-
-def _first_difference(differ: Differ, was: Answer, now: Answer) -> Difference | None:
-    return (
-        Difference("", was.text, now.text)
-        if was.kind is not now.kind
-        else differ.first_difference(was.leaves, now.leaves)
-    )

@@ -372,6 +372,78 @@ def test_check_upgrade_does_not_compare_converted_values() -> None:
     check_upgrade(OldTill, Till)
 
 
+def store(kind: Any, factor: int, *, changed: str = "") -> type[Machine]:
+    """Return a class with prices of a type in many places. The plain integer at `changed` has another value."""
+
+    @dataclass
+    class Item:
+        price: kind
+
+    @dataclass
+    class Fee:
+        price: int
+
+    class Sold(Event):
+        price: kind
+        count: int
+
+    class Charged(Event):
+        price: int
+
+    def plain(place: str) -> int:
+        return 1 + (place == changed)
+
+    class TooDear(MachineError):
+        item: Item
+        limit: kind
+        fee: Fee
+
+    class Store(Machine, emits=[Sold, Charged]):
+        items: dict[str, list[Item | None]]
+        pair: tuple[kind, int] = (0, 0)
+        fee: Fee | None = None
+
+        def __init__(self) -> None:
+            self.items = {}
+
+        @command
+        def sell(self, context: Context) -> kind:
+            self.items["a]'"] = [Item(factor)] * plain("length")
+            self.pair, self.fee = (factor, plain("tuple")), Fee(plain("attribute"))
+            context.emit(Sold(factor, plain("event")))
+            context.emit(Charged(plain("other event")))
+            return factor
+
+        @command
+        def buy(self) -> Item:
+            return Item(factor)
+
+        @command
+        def charge(self) -> Fee:
+            return Fee(plain("result"))
+
+        @command(errors=[TooDear])
+        def haggle(self) -> Item:
+            raise TooDear(Item(factor), factor, Fee(plain("error")))
+
+        @query
+        def get(self) -> tuple[Item, Fee]:
+            return Item(factor), Fee(plain("query"))
+
+    return Store
+
+
+@pytest.mark.parametrize(
+    "changed", ["attribute", "length", "tuple", "event", "other event", "result", "error", "query"]
+)
+def test_check_upgrade_skips_only_the_converted_values(changed) -> None:
+    old = store(int, 1)
+    commands = [encode_call(method) for method in (old.sell, old.buy, old.charge, old.haggle)]
+    check_upgrade(old, store(Cents, 100), commands)
+    with pytest.raises(AssertionError, match=r"\b2\b"):
+        check_upgrade(old, store(Cents, 100, changed=changed), commands)
+
+
 def test_check_release_names_the_subscribers_of_a_converted_event() -> None:
     def switch(machine, before):
         code = code_named(machine.__name__)
