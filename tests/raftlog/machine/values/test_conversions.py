@@ -90,6 +90,14 @@ Money = Annotated[Decimal, ConvertedFrom(to_cents, to_decimal)]
 type CentsAlias = Cents
 
 
+def to_label(cents: Cents) -> str:
+    return f"{cents} ct"
+
+
+def to_count(count: int | None) -> int:
+    return count or 0
+
+
 def converted(old: Any, value: Any, new: Any, *later: Any) -> Any:
     """Return what an attribute holds after releases with these annotations."""
     log = Log()
@@ -111,6 +119,9 @@ def converted(old: Any, value: Any, new: Any, *later: Any) -> Any:
         (int, 25, Money, Decimal(25)),
         (Cents, 2550, Money, Decimal("25.5")),
         (int | None, 25, Cents | None, 2500),
+        (list[int | None], [None, 1], list[Annotated[int | None, ConvertedFrom(to_cents)]], [None, 100]),
+        (list[int | None], [None], list[Annotated[int, ConvertedFrom(to_count)]], [0]),
+        (int, 25, Annotated[str, ConvertedFrom(to_label)], "2500 ct"),
         (list[int | None], [None, 1], list[Cents | None], [None, 100]),
         (dict[str, int], {"a": 1, "b": 2}, dict[str, Cents], {"a": 100, "b": 200}),
         (dict[str, int], {"a": 1}, Annotated[list[tuple[str, int]], ConvertedFrom(to_pairs)], [("a", 1)]),
@@ -155,6 +166,7 @@ def to_size(name: str):
             Annotated[int, ConvertedFrom(to_next_serial)],
             "because two calls give different values: let the function of",
         ),
+        (int, -1, Annotated[Cents, msgspec.Meta(ge=0)], "Expected `int` >= 0"),
         (int, 1, Decimal, "would change from 1 to '1' (a new type needs ConvertedFrom)"),
         (str, "1", Cents, "Let each function of ConvertedFrom take all stored values"),
         (Cents, 1, int, "converted by to_cents(), and nothing converts back"),
@@ -461,6 +473,12 @@ def test_a_reader_of_any_value_does_not_get_a_wrapper() -> None:
     reasons = [(each, compare(each, old_outline, "").reason) for each in (old_outline, new_outline)]
     assert why_misread(own_encoder(new, RESULTS)("text"), reasons) == reasons[1][1] != ""
     assert why_misread(msgspec.msgpack.encode({"a": 1}), reasons) == ""
+
+
+def test_a_reader_needs_the_last_conversion_of_a_chain() -> None:
+    cents, money = (outline_of(type_tree(each), "result") for each in (Cents, Money))
+    assert "nothing converts back" in compare(money, cents, "").reason
+    assert compare(cents, money, "").reason == ""
 
 
 def test_the_encoding_of_a_converted_value_is_stable() -> None:
