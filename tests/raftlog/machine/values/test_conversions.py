@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import re
 import signal
+import time
 from dataclasses import dataclass
 from decimal import Decimal
 from enum import IntEnum
@@ -194,6 +195,20 @@ def test_a_field_that_the_former_type_omits_counts_as_dropped() -> None:
     applier = deployed(shop(value=(Row, lambda: Row("tea", 2))), Log())
     new = shop(value=(Annotated[str, ConvertedFrom(to_item)], str))
     assert take_over(applier, new).dropped == ["Shop.value.count"]
+
+
+@dataclass
+class Reading:
+    value: int
+    since: float = time.time()
+
+
+def to_reading(value: int) -> Reading:
+    return Reading(value, 0.0)
+
+
+def test_none_is_not_decoded_as_the_former_type_where_a_default_varies() -> None:
+    assert converted(int | None, None, Annotated[Reading | None, ConvertedFrom(to_reading)]) is None
 
 
 def test_a_class_that_gains_a_set_keeps_its_literals() -> None:
