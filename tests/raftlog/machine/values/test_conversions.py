@@ -1,7 +1,10 @@
 """`ConvertedFrom` converts each value of the former type exactly once, or the value is rejected."""
 
+import asyncio
 import itertools
 import re
+import signal
+import time
 from dataclasses import dataclass
 from decimal import Decimal
 from enum import IntEnum
@@ -16,6 +19,7 @@ from raftlog import (
     ConvertedFrom,
     Event,
     Machine,
+    MachineError,
     RenamedFrom,
     Table,
     check_upgrade,
@@ -25,9 +29,13 @@ from raftlog import (
 )
 from raftlog.checks.release.old_clients import check_old_subscribers
 from raftlog.core.deployment import Deployment
+from raftlog.core.versions import LEVEL
 from raftlog.machine.call_history import call_history
 from raftlog.machine.call_layout import compare, outline_of, why_misread
+from raftlog.machine.call_signatures import why_outputs_differ
+from raftlog.machine.errors import encode_error
 from raftlog.machine.json_calls import read_arguments, result_form
+from raftlog.machine.local_failure import CallInterrupted, LocalFailure
 from raftlog.machine.saving.stream_format import SnapshotRefused
 from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_kinds import unwrapped_machine
@@ -83,6 +91,14 @@ Money = Annotated[Decimal, ConvertedFrom(to_cents, to_decimal)]
 type CentsAlias = Cents
 
 
+def to_label(cents: Cents) -> str:
+    return f"{cents} ct"
+
+
+def to_count(count: int | None) -> int:
+    return count or 0
+
+
 def converted(old: Any, value: Any, new: Any, *later: Any) -> Any:
     """Return what an attribute holds after releases with these annotations."""
     log = Log()
@@ -104,6 +120,9 @@ def converted(old: Any, value: Any, new: Any, *later: Any) -> Any:
         (int, 25, Money, Decimal(25)),
         (Cents, 2550, Money, Decimal("25.5")),
         (int | None, 25, Cents | None, 2500),
+        (list[int | None], [None, 1], list[Annotated[int | None, ConvertedFrom(to_cents)]], [None, 100]),
+        (list[int | None], [None], list[Annotated[int, ConvertedFrom(to_count)]], [0]),
+        (int, 25, Annotated[str, ConvertedFrom(to_label)], "2500 ct"),
         (list[int | None], [None, 1], list[Cents | None], [None, 100]),
         (dict[str, int], {"a": 1, "b": 2}, dict[str, Cents], {"a": 100, "b": 200}),
         (dict[str, int], {"a": 1}, Annotated[list[tuple[str, int]], ConvertedFrom(to_pairs)], [("a", 1)]),
@@ -148,6 +167,7 @@ def to_size(name: str):
             Annotated[int, ConvertedFrom(to_next_serial)],
             "because two calls give different values: let the function of",
         ),
+        (int, -1, Annotated[Cents, msgspec.Meta(ge=0)], "Expected `int` >= 0"),
         (int, 1, Decimal, "would change from 1 to '1' (a new type needs ConvertedFrom)"),
         (str, "1", Cents, "Let each function of ConvertedFrom take all stored values"),
         (Cents, 1, int, "converted by to_cents(), and nothing converts back"),
@@ -175,6 +195,20 @@ def test_a_field_that_the_former_type_omits_counts_as_dropped() -> None:
     applier = deployed(shop(value=(Row, lambda: Row("tea", 2))), Log())
     new = shop(value=(Annotated[str, ConvertedFrom(to_item)], str))
     assert take_over(applier, new).dropped == ["Shop.value.count"]
+
+
+@dataclass
+class Reading:
+    value: int
+    since: float = time.time()
+
+
+def to_reading(value: int) -> Reading:
+    return Reading(value, 0.0)
+
+
+def test_none_is_not_decoded_as_the_former_type_where_a_default_varies() -> None:
+    assert converted(int | None, None, Annotated[Reading | None, ConvertedFrom(to_reading)]) is None
 
 
 def test_a_class_that_gains_a_set_keeps_its_literals() -> None:
@@ -274,8 +308,83 @@ def test_a_call_is_converted_only_if_it_has_the_former_type() -> None:
     assert Till.pay.call.decode_result(Till.pay.call.encode_result(2)) == 2
 
 
+def short_with_field(kind: Any) -> type[MachineError]:
+    class Short(MachineError):
+        missing: Annotated[kind, RenamedFrom("lacking")]
+
+    return Short
+
+
+def short_with_parameter(kind: Any) -> type[MachineError]:
+    class Short(MachineError):
+        def __init__(self, missing: kind) -> None:
+            self.missing = missing
+
+    return Short
+
+
+def short_with_both(kind: Any) -> type[MachineError]:
+    class Short(MachineError):
+        missing: kind
+
+        def __init__(self, missing: int) -> None:
+            self.missing = missing
+
+    return Short
+
+
+@pytest.mark.parametrize("short", [short_with_field, short_with_parameter, short_with_both])
+def test_the_field_of_an_error_is_converted_once_and_never_back(short) -> None:
+    def withdrawal(error: type[MachineError]) -> Any:
+        class Account(Machine):
+            @command(errors=[error])
+            def withdraw(self) -> None: ...
+
+        return Account.withdraw.call
+
+    old_error, new_error = short(int), short(Cents)
+    old, new = withdrawal(old_error), withdrawal(new_error)
+    assert new.decode_error(encode_error(old_error(2), LEVEL)).missing == 200
+    assert new.decode_error(encode_error(new_error(2), LEVEL)).missing == 2
+    assert "nothing converts back" in why_outputs_differ(new.outputs, old, "withdraw")
+
+
 def test_a_call_that_the_function_rejects_is_malformed() -> None:
     assert "ZeroDivisionError" in Till().check(msgspec.msgpack.encode(["share", 0]))
+
+
+def raising(error: type[BaseException]) -> Any:
+    def to_error(number: int) -> int:
+        raise error
+
+    return Annotated[int, ConvertedFrom(to_error)]
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, asyncio.CancelledError, SystemExit, GeneratorExit])
+def test_any_exception_of_the_function_rejects_the_call_or_the_release(error) -> None:
+    annotation, problem = raising(error), f"cannot convert the value: {error.__name__}"
+
+    class Meter(Machine):
+        @command
+        def add(self, number: annotation) -> None: ...
+
+    assert problem in Meter().check(msgspec.msgpack.encode(["add", 1]))
+    with pytest.raises(SnapshotRefused, match=problem):
+        converted(int, 1, annotation)
+
+
+@pytest.mark.parametrize("error", [CallInterrupted, LocalFailure, MemoryError, OSError, RecursionError])
+def test_a_failure_of_one_node_does_not_reject_the_value(error) -> None:
+    with pytest.raises(error):
+        decoder(raising(error), STATE)(msgspec.msgpack.encode(1))
+
+
+def test_a_signal_during_a_conversion_does_not_reject_the_value() -> None:
+    def to_signal(number: int) -> None:
+        signal.default_int_handler(signal.SIGINT, None)
+
+    with pytest.raises(KeyboardInterrupt):
+        decoder(Annotated[None, ConvertedFrom(to_signal)], STATE)(msgspec.msgpack.encode(1))
 
 
 def test_json_has_only_the_new_type_and_name() -> None:
@@ -288,6 +397,78 @@ def test_json_has_only_the_new_type_and_name() -> None:
 @pytest.mark.filterwarnings("ignore:Till.share is new")
 def test_check_upgrade_does_not_compare_converted_values() -> None:
     check_upgrade(OldTill, Till)
+
+
+def store(kind: Any, factor: int, *, changed: str = "") -> type[Machine]:
+    """Return a class with prices of a type in many places. The plain integer at `changed` has another value."""
+
+    @dataclass
+    class Item:
+        price: kind
+
+    @dataclass
+    class Fee:
+        price: int
+
+    class Sold(Event):
+        price: kind
+        count: int
+
+    class Charged(Event):
+        price: int
+
+    def plain(place: str) -> int:
+        return 1 + (place == changed)
+
+    class TooDear(MachineError):
+        item: Item
+        limit: kind
+        fee: Fee
+
+    class Store(Machine, emits=[Sold, Charged]):
+        items: dict[str, list[Item | None]]
+        pair: tuple[kind, int] = (0, 0)
+        fee: Fee | None = None
+
+        def __init__(self) -> None:
+            self.items = {}
+
+        @command
+        def sell(self, context: Context) -> kind:
+            self.items["a]'"] = [Item(factor)] * plain("length")
+            self.pair, self.fee = (factor, plain("tuple")), Fee(plain("attribute"))
+            context.emit(Sold(factor, plain("event")))
+            context.emit(Charged(plain("other event")))
+            return factor
+
+        @command
+        def buy(self) -> Item:
+            return Item(factor)
+
+        @command
+        def charge(self) -> Fee:
+            return Fee(plain("result"))
+
+        @command(errors=[TooDear])
+        def haggle(self) -> Item:
+            raise TooDear(Item(factor), factor, Fee(plain("error")))
+
+        @query
+        def get(self) -> tuple[Item, Fee]:
+            return Item(factor), Fee(plain("query"))
+
+    return Store
+
+
+@pytest.mark.parametrize(
+    "changed", ["attribute", "length", "tuple", "event", "other event", "result", "error", "query"]
+)
+def test_check_upgrade_skips_only_the_converted_values(changed) -> None:
+    old = store(int, 1)
+    commands = [encode_call(method) for method in (old.sell, old.buy, old.charge, old.haggle)]
+    check_upgrade(old, store(Cents, 100), commands)
+    with pytest.raises(AssertionError, match=r"\b2\b"):
+        check_upgrade(old, store(Cents, 100, changed=changed), commands)
 
 
 def test_check_release_names_the_subscribers_of_a_converted_event() -> None:
@@ -307,6 +488,12 @@ def test_a_reader_of_any_value_does_not_get_a_wrapper() -> None:
     reasons = [(each, compare(each, old_outline, "").reason) for each in (old_outline, new_outline)]
     assert why_misread(own_encoder(new, RESULTS)("text"), reasons) == reasons[1][1] != ""
     assert why_misread(msgspec.msgpack.encode({"a": 1}), reasons) == ""
+
+
+def test_a_reader_needs_the_last_conversion_of_a_chain() -> None:
+    cents, money = (outline_of(type_tree(each), "result") for each in (Cents, Money))
+    assert "nothing converts back" in compare(money, cents, "").reason
+    assert compare(cents, money, "").reason == ""
 
 
 def test_the_encoding_of_a_converted_value_is_stable() -> None:
