@@ -33,7 +33,6 @@ from raftlog.machine.state_machine import MACHINE, AnswerBeside, ApplyStopped, S
 from raftlog.machine.taking_over.takeover import Takeover
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.renames import split_rename
-from raftlog.machine.values.type_tree import fits_msgspec
 from raftlog.upgrade.flatten import (
     LENGTH,
     QUERY,
@@ -293,9 +292,7 @@ def _event_value(machine: StateMachine, event: Emitted) -> object:
     return _untyped(event.body)
 
 
-@cache
-def _event_decoder(kind: Any) -> Callable[[bytes], object]:
-    return _untyped if issubclass(kind, Event) and fits_msgspec(kind) else lenient_decoder(kind)
+_event_decoder = cache(lenient_decoder)
 
 
 def _untyped(body: bytes) -> object:

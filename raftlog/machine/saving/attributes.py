@@ -10,7 +10,7 @@ import dataclasses
 import datetime as dt
 from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, MutableSequence, Sequence
 from enum import Enum
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import chain
 from operator import attrgetter
 from types import UnionType
@@ -32,8 +32,9 @@ from raftlog.machine.tracking.containers import plain_class
 from raftlog.machine.tracking.state import SLOT, level_of, tracked_state, untracked
 from raftlog.machine.tracking.value_tree import has_named_zone
 from raftlog.machine.values.codec import STATE, Mismatch, codec_of, own_decoder, own_encoder
+from raftlog.machine.values.conversions import conversion_of
 from raftlog.machine.values.models import is_model
-from raftlog.machine.values.nodes import OBJECT_TYPES, SET_TYPES
+from raftlog.machine.values.nodes import OBJECT_TYPES, SET_TYPES, unwrapped
 from raftlog.machine.values.object_fields import SCALAR_TYPES, field_names
 from raftlog.machine.values.ordered_sets import PLAIN, in_order
 from raftlog.machine.values.renames import StoredKeys
@@ -44,6 +45,7 @@ _STAND_INS: Mapping[Any, Any] = {
 }  # fmt: skip
 """The plain container type that a snapshot stores for each special container type."""
 _NIL = msgspec.Raw(msgspec.msgpack.encode(None))
+_NEW_NONE = msgspec.Raw(msgspec.msgpack.encode({"$none": True}))
 _HIDDEN_IN_MODELS = ("__pydantic_extra__", "__pydantic_private__")
 _CONTAINERS = (list, tuple, dict, Sequence, Mapping)
 MIGRATION_ADVICE = "; if an annotation has changed, write a `migrate` (`raftlog docs class-upgrades`)"
@@ -108,6 +110,9 @@ class ClassState:
         self._decoders = {
             name: decode for name, hint in saved.items() if (decode := own_decoder(hint, STATE))
         }
+        self._nones = {name: _NEW_NONE for name in self._decoders if _converts_none(saved[name])}
+        """How an attribute stores None, which may be a forbidden default, where nil is a value of its former type."""
+        self._encoders |= {name: partial(_encode_converted, self._encoders[name]) for name in self._nones}
         native = {name: hint for name, hint in saved.items() if name not in self._decoders}
         self._floats = tuple(name for name, hint in native.items() if _holds_floats_in_objects(hint))
         self._decode_native = msgspec.msgpack.Decoder(_shape(owner, native, self._decoders, self.keys)).decode
@@ -124,7 +129,8 @@ class ClassState:
         for name, decode in self._decoders.items():
             if (data := getattr(saved, name)) is not msgspec.UNSET:
                 try:
-                    setattr(saved, name, None if data == _NIL else decode(data))
+                    is_none = data == self._nones.get(name, _NIL)
+                    setattr(saved, name, None if is_none else decode(data))
                 except ValueError as error:
                     raise Mismatch.at(name, error) from None
         return saved
@@ -486,6 +492,24 @@ def fill_container(first: Any, value: Any, *, is_shared: bool = False) -> Any:
     first.clear()
     (first.update if hasattr(first, "update") else first.extend)(value)
     return first
+
+
+def _converts_none(hint: Any) -> bool:
+    """Return whether an attribute allowed None under a former type, and no longer does."""
+    if _allows_none(node := type_tree(hint)):
+        return False
+    while (converted := conversion_of(node)) is not None:
+        if _allows_none(node := converted.former):
+            return True
+    return False
+
+
+def _allows_none(node: shapes.Type) -> bool:
+    return isinstance(node := unwrapped(node), shapes.UnionType) and node.includes_none
+
+
+def _encode_converted(encode: Callable[[Any], bytes], value: object) -> bytes:
+    return bytes(_NEW_NONE) if value is None else encode(value)
 
 
 def _holds_floats_in_objects(hint: Any) -> bool:

@@ -134,6 +134,24 @@ def test_an_attribute_is_converted_once(old, value, new, expected) -> None:
     assert converted(old, value, new, new) == expected
 
 
+def or_seven(number: int | None) -> int:
+    return 7 if number is None else number
+
+
+def test_an_attribute_that_no_longer_allows_none_converts_it() -> None:
+    assert converted(int | None, None, Annotated[int, ConvertedFrom(or_seven)]) == 7
+
+
+def test_a_restart_does_not_convert_a_default_of_none() -> None:
+    class Shop(Machine):
+        value: Annotated[int, ConvertedFrom(or_seven)] = None
+
+    first, second = Shop(), Shop()
+    second.value = 1
+    second.restore(first.write(first.capture()), 1)
+    assert second.value is None
+
+
 def test_the_rows_of_a_table_are_converted_once() -> None:
     table = Table[str, Cents]
     assert dict(converted(Table[str, int], Table({"a": 1}), table, table).items()) == {"a": 100}
