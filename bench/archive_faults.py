@@ -30,8 +30,8 @@ import xxhash
 from bench.command import command as bench_command
 from jepsen_like.real.raft_cluster import RaftCluster, raft_cluster
 from raftlog import BlockingClient, CallError, Context, LocalCluster, Machine, command, query
-from raftlog.archive.files.format import numbers_in
-from raftlog.archive.moments import as_datetime
+from raftlog.recovery.archive.files.format import numbers_in
+from raftlog.recovery.archive.moments import as_datetime
 from statemachines.kv import KeyValue
 from statemachines.sql import Sql, Statement
 

@@ -30,9 +30,9 @@ from bench.processes import ChildFailed
 from bench.writers import Writers
 from raftlog import Client
 from raftlog.admin import Operator, StatusReply, Unreachable
-from raftlog.admin.deployments import is_standby
 from raftlog.admin.local_cluster import restart_rank
-from raftlog.admin.redundancy import wait_for_verdict
+from raftlog.admin.reports.deployments import is_standby
+from raftlog.admin.reports.redundancy import wait_for_verdict
 from raftlog.admin.snapshots import take_snapshot
 from raftlog.core.ids import META_GROUP
 

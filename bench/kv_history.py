@@ -9,7 +9,7 @@ import msgspec
 
 from bench.command import command, json_option, print_result, table
 from raftlog import Context
-from raftlog.util.process_limits import memory_use
+from raftlog.util.process.process_limits import memory_use
 from statemachines.kv import HistoryLimits, KeyValue
 
 

@@ -18,10 +18,11 @@ from raftlog.core.ids import ClusterId, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.placement import PlacementChange
 from raftlog.core.versions import LEVEL, Versions
-from raftlog.machine.naming import SHORT_NAMES
+from raftlog.machine.routing.naming import SHORT_NAMES
 from raftlog.node.node import Node
 from raftlog.server.address import Address
 from raftlog.server.data_directory import DataDirectory
+from raftlog.shards.extension import Shards
 from raftlog.storage import DirectoryIdentity
 from raftlog.storage.directory.identity import save_identity
 from raftlog.testing.clock import SimClock
@@ -114,7 +115,7 @@ async def _simulate(loop: SimLoop, count: int, shards: int) -> dict[str, float]:
             nodes = [server.node for server in servers]
             await _seconds_until("the nodes serve", lambda: all(node.serving for node in nodes))
             await asyncio.sleep(1)
-            placer, machines = nodes[0].placer, nodes[0].machines
+            placer, machines = nodes[0].extension(Shards).placer, nodes[0].machines
             await placer.add("kv", SHORT_NAMES["kv"], KeyValue, shards=shards)
             figures["seconds until all new shards have a leader"] = await _seconds_until(
                 "all shards have a leader", lambda: _led_groups(nodes) > shards

@@ -32,8 +32,8 @@ from raftlog import Client
 from raftlog.admin import Operator
 from raftlog.admin.members import Members
 from raftlog.admin.snapshots import take_snapshot
-from raftlog.admin.splits import split_machine
 from raftlog.core.ids import META_GROUP
+from raftlog.shards.admin.splits import split_machine
 
 _PAGE: Final = 20_000
 _ROW_BYTES: Final = 121

@@ -34,7 +34,7 @@ from raftlog.admin.snapshots import take_snapshot
 from raftlog.admin.state_comparison import compare
 from raftlog.core.ids import NodeId
 from raftlog.core.placement import PlacementChange
-from raftlog.machine.naming import MachineFlag
+from raftlog.machine.routing.naming import MachineFlag
 
 EVENTS = ("nothing", "snapshot", "comparison", "move")
 _STORE = "store"

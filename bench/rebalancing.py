@@ -42,9 +42,9 @@ from jepsen_like.workloads.workload import Request
 from raftlog import Client
 from raftlog.admin import Operator, StatusReply
 from raftlog.admin.codec import read_member
-from raftlog.admin.group_view import GroupView, group_views
 from raftlog.admin.members import Members
 from raftlog.admin.members.placement import wait_for_placement
+from raftlog.admin.reports.group_view import GroupView, group_views
 from raftlog.admin.snapshots import take_snapshot
 from raftlog.core.entry import EntryKind
 from raftlog.core.ids import GroupId, Index

@@ -33,7 +33,7 @@ from raftlog import Client
 from raftlog.admin import Operator
 from raftlog.admin.machines import add_machine
 from raftlog.admin.members import Members
-from raftlog.machine.naming import MachineFlag
+from raftlog.machine.routing.naming import MachineFlag
 from statemachines.kv import KeyValue
 
 _VALUE = Random(0).randbytes(1000)

@@ -26,10 +26,10 @@ from bench.visits import Visited, Visits
 from jepsen_like.check import History, Register, Verdict, check_linearizable
 from raftlog import NOW, CallError, Client
 from raftlog.admin import Operator
-from raftlog.admin.group_view import group_views
 from raftlog.admin.machines import add_machine
 from raftlog.admin.members import Members
-from raftlog.machine.naming import MachineFlag
+from raftlog.admin.reports.group_view import group_views
+from raftlog.machine.routing.naming import MachineFlag
 from raftlog.util.event_loop import ungrouped
 from statemachines.kv import Changed, KeyValue, Put
 

@@ -40,7 +40,7 @@ from raftlog import Client
 from raftlog.admin import Operator
 from raftlog.admin.machines import attach_groups
 from raftlog.admin.members import Members
-from raftlog.machine.naming import spec_of_class
+from raftlog.machine.routing.naming import spec_of_class
 from statemachines.topics import Topics
 from statemachines.topics.record_group import RecordGroup
 

@@ -27,11 +27,11 @@ The public API, by task:
 `raftlog.extend` has what only the authors of ready-made state machines need.
 """
 
-from raftlog.util import startup as _startup  # noqa: F401 - must precede the other imports
+from raftlog.util.process import startup as _startup  # noqa: F401 - must precede the other imports
 
 # isort: split
-from raftlog.util import fork_safety as _forks  # noqa: F401 - fork hooks must precede gRPC
 from raftlog.util.lazy_import import exported_names as _exported_names
+from raftlog.util.process import fork_safety as _forks  # noqa: F401 - fork hooks must precede gRPC
 from raftlog.util.version import __version__ as __version__
 
 # A module is imported when one of its names is used: `raftlog --help` needs none, and a class only a few.
@@ -40,7 +40,6 @@ lazy from raftlog.archive import Archive as Archive
 lazy from raftlog.checks.detectors.timeout import IncompleteCheckWarning as IncompleteCheckWarning
 lazy from raftlog.checks.determinism import CheckFailed as CheckFailed
 lazy from raftlog.checks.determinism import check_machine as check_machine
-lazy from raftlog.checks.upgrade import check_upgrade as check_upgrade
 lazy from raftlog.cli.invocation import Invocation as Invocation
 lazy from raftlog.client import BatchError as BatchError
 lazy from raftlog.client import BlockingClient as BlockingClient
@@ -57,6 +56,7 @@ lazy from raftlog.client import TooManySubscribers as TooManySubscribers
 lazy from raftlog.client import disconnected as disconnected
 lazy from raftlog.client.health import Health as Health
 lazy from raftlog.client.query_watch import QueryWatch as QueryWatch
+lazy from raftlog.deploy.checks.upgrade import check_upgrade as check_upgrade
 lazy from raftlog.machine.atomic.limits import TableLimitExceeded as TableLimitExceeded
 lazy from raftlog.machine.atomic.table import Table as Table
 lazy from raftlog.machine.call_errors import AnswerGone as AnswerGone
@@ -73,8 +73,6 @@ lazy from raftlog.machine.call_errors import SessionExpired as SessionExpired
 lazy from raftlog.machine.call_errors import SessionLost as SessionLost
 lazy from raftlog.machine.call_errors import Skipped as Skipped
 lazy from raftlog.machine.calls import encode_call as encode_call
-lazy from raftlog.machine.division import NotDivisible as NotDivisible
-lazy from raftlog.machine.division import Owns as Owns
 lazy from raftlog.machine.errors import MachineError as MachineError
 lazy from raftlog.machine.event import NOW as NOW
 lazy from raftlog.machine.event import Event as Event
@@ -85,32 +83,34 @@ lazy from raftlog.machine.handler import handler as handler
 lazy from raftlog.machine.method import Method as Method
 lazy from raftlog.machine.method import command as command
 lazy from raftlog.machine.method import query as query
-lazy from raftlog.machine.protocols import KeepsFiles as KeepsFiles
-lazy from raftlog.machine.protocols import KeepsIds as KeepsIds
-lazy from raftlog.machine.protocols import SharesFiles as SharesFiles
+lazy from raftlog.machine.optional.protocols import KeepsFiles as KeepsFiles
+lazy from raftlog.machine.optional.protocols import KeepsIds as KeepsIds
+lazy from raftlog.machine.optional.protocols import SharesFiles as SharesFiles
+lazy from raftlog.machine.optional.undo import Undo as Undo
 lazy from raftlog.machine.result import Kind as Kind
 lazy from raftlog.machine.result import Result as Result
+lazy from raftlog.machine.routing.division import NotDivisible as NotDivisible
+lazy from raftlog.machine.routing.division import Owns as Owns
 lazy from raftlog.machine.saving.marks import ByKey as ByKey
 lazy from raftlog.machine.saving.marks import Copied as Copied
 lazy from raftlog.machine.saving.shared_file import SharedFile as SharedFile
-lazy from raftlog.machine.serialization import MachineRefused as MachineRefused
 lazy from raftlog.machine.shard_key import ANY_SHARD as ANY_SHARD
 lazy from raftlog.machine.shard_key import shard_of_key as shard_of_key
 lazy from raftlog.machine.state_machine import Context as Context
 lazy from raftlog.machine.state_machine import StateMachine as StateMachine
 lazy from raftlog.machine.typed_machine import Machine as Machine
-lazy from raftlog.machine.undo import Undo as Undo
 lazy from raftlog.machine.values.conversions import ConvertedFrom as ConvertedFrom
 lazy from raftlog.machine.values.renames import RenamedFrom as RenamedFrom
+lazy from raftlog.machine.values.serialization import MachineRefused as MachineRefused
 lazy from raftlog.server.console.page import ConsolePage as ConsolePage
 lazy from raftlog.server.front_end import OwnNode as OwnNode
 lazy from raftlog.server.http.front_end import FrontEndNode as FrontEndNode
 lazy from raftlog.server.http.front_end import FrontEndRoute as FrontEndRoute
 lazy from raftlog.server.http.routing import HttpRefused as HttpRefused
-lazy from raftlog.sqlite.database import Database as Database
-lazy from raftlog.sqlite.errors import NotReplicable as NotReplicable
-lazy from raftlog.sqlite.machine import SqlMachine as SqlMachine
-lazy from raftlog.sqlite.user_functions import SqlFunction as SqlFunction
+lazy from raftlog.sql.database import Database as Database
+lazy from raftlog.sql.errors import NotReplicable as NotReplicable
+lazy from raftlog.sql.functions.user_functions import SqlFunction as SqlFunction
+lazy from raftlog.sql.machine import SqlMachine as SqlMachine
 lazy from raftlog.transport.tls import TlsFiles as TlsFiles
 lazy from raftlog.util.timestamps import parse_datetime as parse_datetime
 lazy from raftlog.util.units import parse_duration as parse_duration

@@ -7,4 +7,4 @@
 - `cli_arguments`, `console`: what the command-line plugins share, and the console's pages for queues and locks.
 """
 
-import raftlog as raftlog  # `raftlog.util.startup` must precede the other imports
+import raftlog as raftlog  # `raftlog.util.process.startup` must precede the other imports

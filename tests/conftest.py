@@ -19,10 +19,10 @@ import uvloop
 from hypothesis import settings
 
 from raftlog.checks.diagnosis import shrinker
-from raftlog.server.internal_errors import STRICT_VARIABLE
+from raftlog.server.runtime.internal_errors import STRICT_VARIABLE
 from raftlog.testing.loop import SimLoop
 from raftlog.testing.loop import run as run_in_virtual_time
-from raftlog.util.process_limits import resident_bytes
+from raftlog.util.process.process_limits import resident_bytes
 from tests.support import preloading
 
 # Each attempt to shrink a failure is a fork, which takes a second in a large process on a busy machine.

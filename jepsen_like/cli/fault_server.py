@@ -22,10 +22,10 @@ from jepsen_like.real.nodes.cluster import ProcessCluster
 from jepsen_like.real.raft_cluster import node_environment
 from jepsen_like.real.system import HostFailed
 from raftlog import BlockingClient
-from raftlog.admin.group_view import group_views
 from raftlog.admin.local_cluster import LocalCluster
-from raftlog.admin.status import settled_status
-from raftlog.cli.commands.cluster import until_serving
+from raftlog.admin.reports.group_view import group_views
+from raftlog.admin.reports.status import settled_status
+from raftlog.cli.commands.develop.cluster import until_serving
 from raftlog.cli.commands.status import as_document, as_table
 from raftlog.cli.invocation import Invocation
 from raftlog.cli.machine_choice import read_directory
@@ -34,7 +34,7 @@ from raftlog.cli.node_output import NodeOutput
 from raftlog.cli.output import typed_command
 from raftlog.cli.terminal import print_note, spinner
 from raftlog.client.cluster_file import FORMAT, ClusterFailed, ClusterFile, NodeEntry
-from raftlog.machine.naming import MachineFlag, why_invalid_name
+from raftlog.machine.routing.naming import MachineFlag, why_invalid_name
 from raftlog.server import BadMachine
 from raftlog.transport.address import Address
 

@@ -18,7 +18,7 @@ from jepsen_like.real.rehearsal.report import Options, Report
 from jepsen_like.util.console import print_json, stderr_console, stdout_console
 from jepsen_like.util.exit_codes import Exit
 from raftlog.cli.parameters import WholeDuration
-from raftlog.util.stray_files import list_folder
+from raftlog.util.files.stray_files import list_folder
 
 EXIT_CODES = {"passed": Exit.CLEAN, "failed": Exit.FAILED, "invalid": Exit.INVALID}
 

@@ -26,7 +26,7 @@ from raftlog.machine.state_machine import MACHINE, SESSIONS
 from raftlog.transport.client import frames
 from raftlog.transport.client.frames import Query
 from raftlog.transport.struct_codec import BadFrame
-from statemachines.sql.write_admission import Commit, decode_call, may_conflict
+from statemachines.sql.transactions.write_admission import Commit, decode_call, may_conflict
 
 _HAS_RUN = (Kind.OK, Kind.ERROR, Kind.FAULT)
 _NO_RESPONSE = refusal(Kind.UNKNOWN, "no response has arrived")

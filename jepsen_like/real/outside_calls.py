@@ -17,9 +17,9 @@ from typing import Any
 import msgspec
 
 from raftlog.core.versions import LEVEL
-from raftlog.machine.serialization import why_unsupported
-from raftlog.machine.value_encoders import ResultEncoder
 from raftlog.machine.values.codec import RESULTS, decoder
+from raftlog.machine.values.serialization import why_unsupported
+from raftlog.machine.values.value_encoders import ResultEncoder
 from raftlog.util.annotations import hints_of, signature_of
 
 _POLL_SECONDS = 0.05

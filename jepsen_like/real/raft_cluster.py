@@ -44,15 +44,15 @@ from jepsen_like.real.system import ErrorWithLogs, HostFailed
 from jepsen_like.util.coverage_support import measuring_nodes
 from jepsen_like.util.suggestions import check_option_names, did_you_mean
 from raftlog import StateMachine
-from raftlog.admin.group_view import group_views
-from raftlog.admin.handlers import known_handlers
+from raftlog.admin.reports.group_view import group_views
+from raftlog.admin.reports.handlers import known_handlers
 from raftlog.checks.debugging import show_output
 from raftlog.core.group_list import MAX_SHARDS
 from raftlog.extend import Duration
-from raftlog.machine.naming import MachineFlag, default_name, why_invalid_name, why_not_importable
+from raftlog.machine.routing.naming import MachineFlag, default_name, why_invalid_name, why_not_importable
+from raftlog.machine.routing.sharding import why_not_shardable
 from raftlog.machine.shard_key import ShardKey
-from raftlog.machine.sharding import why_not_shardable
-from raftlog.node.conditions import Problem
+from raftlog.node.reporting.conditions import Problem
 from raftlog.server import BadMachine, load_machine
 from raftlog.server.machine_loader import check_servable
 from raftlog.util.annotations import signature_of

@@ -8,9 +8,9 @@ from jepsen_like.real.faults.controller import HEAL_SECONDS
 from jepsen_like.real.nodes.cluster import ProcessCluster
 from jepsen_like.real.nodes.cluster_base import TIMEOUT
 from raftlog.admin import Refused, Unreachable
-from raftlog.admin.deployments import is_standby
-from raftlog.admin.group_view import GroupView, merge_messages
 from raftlog.admin.members import Members, Unled
+from raftlog.admin.reports.deployments import is_standby
+from raftlog.admin.reports.group_view import GroupView, merge_messages
 from raftlog.admin.state_comparison import compare
 
 _MAX_CONCURRENT_GROUPS = 16

@@ -12,4 +12,4 @@ For runs on real processes:
 - `record`: one line of JSON per run, and Markdown tables of those lines.
 """
 
-import raftlog as raftlog  # `raftlog.util.startup` must precede the other imports
+import raftlog as raftlog  # `raftlog.util.process.startup` must precede the other imports

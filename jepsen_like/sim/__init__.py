@@ -9,4 +9,4 @@
 - `disk_image`, `ready`, `notation` and `event_text` are shared by the simulator, the explorer and golden scripts.
 """
 
-import raftlog as raftlog  # `raftlog.util.startup` must precede the other imports
+import raftlog as raftlog  # `raftlog.util.process.startup` must precede the other imports

@@ -16,4 +16,4 @@ Import the public names from `jepsen_like`.
 - `shrinker`: reduces a failure to a few calls, using `local_replay` to run them without a cluster.
 """
 
-import raftlog as raftlog  # `raftlog.util.startup` must precede the other imports
+import raftlog as raftlog  # `raftlog.util.process.startup` must precede the other imports

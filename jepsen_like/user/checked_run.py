@@ -25,15 +25,15 @@ from raftlog.checks.audit import Audit
 from raftlog.checks.debugging import observed_run
 from raftlog.checks.detectors.global_mutation import OutsideData
 from raftlog.checks.diagnosis.failure_trace import last_calls
-from raftlog.checks.division import dry_run_division
 from raftlog.checks.float_rounding import find_rounding
 from raftlog.checks.formatting import GENERAL_ADVICE
 from raftlog.checks.generate.logs import Coverage
-from raftlog.checks.lineage import join_lineage
 from raftlog.checks.replay import applier_for
 from raftlog.checks.subprocess_replay import ReplayProcess
 from raftlog.core.entry import Entry
 from raftlog.core.ids import Micros
+from raftlog.shards.checks.division import dry_run_division
+from raftlog.shards.dividing.lineage import join_lineage
 from raftlog.testing.determinism_guard import sealed
 
 _REPRODUCIBLE_CHECKS = ("workload", "afterwards", "invariant", "linearizable", "check")

@@ -22,11 +22,11 @@ from raftlog.machine.call_errors import CallFailed, CallUnknown
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method, QueryMethod, QueryWithErrors
 from raftlog.machine.result import Refusal, Result
-from raftlog.machine.serialization import map_deep
+from raftlog.machine.routing.sharding import MalformedCall, fits_any_shard, shard_of
 from raftlog.machine.shard_key import NotShardable
-from raftlog.machine.sharding import MalformedCall, fits_any_shard, shard_of
 from raftlog.machine.values.models import is_model
 from raftlog.machine.values.ordered_sets import in_order
+from raftlog.machine.values.serialization import map_deep
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -25,11 +25,12 @@ from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
 from jepsen_like.user.application_links import ApplicationLinks
 from jepsen_like.user.user_workload import UserWorkload
-from raftlog.admin.redundancy import NoSuchNode, wait_for_verdict
+from raftlog.admin.reports.redundancy import NoSuchNode, wait_for_verdict
 from raftlog.core.deployment import Stage
 from raftlog.core.ids import Micros
+from raftlog.deploy.deployer import deployer_of
 from raftlog.extend import Duration, to_seconds
-from raftlog.machine.naming import MachineFlag
+from raftlog.machine.routing.naming import MachineFlag
 from raftlog.server import load_machine
 
 Work: TypeAlias = Callable[[], Coroutine[object, object, object]]
@@ -477,7 +478,7 @@ class Injector:
 def _why_rejected(host: Host) -> str:
     """Return why the class of a host cannot take over one of its states, or ""."""
     deployers = (
-        [] if (node := host.node) is None else [node.replica(group).deployer for group in node.groups()]
+        [] if (node := host.node) is None else [deployer_of(node.replica(group)) for group in node.groups()]
     )
     return next((deployer.problem for deployer in deployers if deployer.stage is Stage.FAILED), "")
 

@@ -27,7 +27,7 @@ from raftlog.machine.call_errors import CallUnknown
 from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.method import Method
 from raftlog.machine.result import Refusal, Result
-from raftlog.machine.sharding import merge_results, shard_of
+from raftlog.machine.routing.sharding import merge_results, shard_of
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.testing.loop import SimLoop, run
 

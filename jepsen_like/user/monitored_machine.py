@@ -14,8 +14,8 @@ from raftlog.checks.replay import PROBE_RESULT, MachineWrapper, encoded_state, s
 from raftlog.core.entry import Command
 from raftlog.core.versions import LEVEL
 from raftlog.machine.applying.faults import stops_applying
-from raftlog.machine.applying.partial_updates import run_with_final_check
-from raftlog.machine.protocols import FollowsVersion
+from raftlog.machine.guards.partial_updates import run_with_final_check
+from raftlog.machine.optional.protocols import FollowsVersion
 from raftlog.machine.result import Result
 from raftlog.machine.sandbox.calls import OutsideEffect
 from raftlog.machine.state_machine import Context, StateMachine

@@ -25,9 +25,9 @@ from jepsen_like.util.suggestions import check_option_names
 from raftlog.checks.debugging import debug_session, show_output
 from raftlog.checks.detectors.timeout import warn_stopped_early
 from raftlog.checks.subprocess_replay import ReplayProcess
-from raftlog.machine.applying.class_check import check_class
 from raftlog.machine.applying.snapshot_check import check_restorable
-from raftlog.machine.serialization import MachineRefused
+from raftlog.machine.guards.class_check import check_class
+from raftlog.machine.values.serialization import MachineRefused
 from raftlog.testing.determinism_guard import outside
 from raftlog.util.units import Duration
 

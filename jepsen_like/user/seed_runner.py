@@ -41,8 +41,8 @@ from raftlog.checks.detectors.timeout import warn_stopped_early
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.checks.generate.logs import Coverage
 from raftlog.checks.subprocess_replay import ReplayProcess
-from raftlog.machine.applying.class_check import check_class
 from raftlog.machine.applying.snapshot_check import check_restorable
+from raftlog.machine.guards.class_check import check_class
 from raftlog.machine.state_machine import StateMachine
 from raftlog.util.annotations import signature_of
 from raftlog.util.worker.fork import Fork

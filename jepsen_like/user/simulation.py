@@ -17,7 +17,8 @@ from raftlog.core.ids import Micros
 from raftlog.core.placement import DEFAULT_REPLICAS
 from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.machine.call_errors import CallError
-from raftlog.node.splitting.driver import CANNOT_BE_DIVIDED
+from raftlog.shards.extension import Shards
+from raftlog.shards.splitting.driver import CANNOT_BE_DIVIDED
 from raftlog.testing.network import NetworkConditions
 
 _SPEC = "user"
@@ -87,7 +88,7 @@ class UserSimulation(Simulation):
 
     async def _request_split(self, node: ObservedNode, shards: int) -> None:
         with suppress(CallError, MachineNotChanged):  # a fault may leave too few nodes for a while
-            await node.splits.begin(self.user_workload.code.sharded_name, shards)
+            await node.extension(Shards).splits.begin(self.user_workload.code.sharded_name, shards)
         self._split_requested_at = None
 
     def _poll_shards(self) -> bool:
@@ -104,7 +105,7 @@ class UserSimulation(Simulation):
         code, replicas = self.user_workload.code, min(DEFAULT_REPLICAS, self.plan.voters)
         self.world.claim_replicas(code.sharded_name, replicas)
         with suppress(CallError):
-            await node.placer.add(
+            await node.extension(Shards).placer.add(
                 code.sharded_name, _SPEC, type(code.machine()), shards=code.shards, replicas=replicas
             )
         self._is_adding = False

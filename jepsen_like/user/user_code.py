@@ -10,13 +10,13 @@ from jepsen_like.user.client import SimulatedClient
 from raftlog.checks.detectors.tracing import describe
 from raftlog.checks.diagnosis.failure_trace import SeenCall
 from raftlog.checks.state_access import read_states
-from raftlog.machine.division import why_not_divisible
 from raftlog.machine.method import Method
-from raftlog.machine.naming import default_name
-from raftlog.machine.serialization import MachineRefused, as_tuple
+from raftlog.machine.routing.division import why_not_divisible
+from raftlog.machine.routing.naming import default_name
+from raftlog.machine.routing.sharding import shard_of_call, why_not_shardable
 from raftlog.machine.shard_key import NotShardable
-from raftlog.machine.sharding import shard_of_call, why_not_shardable
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.values.serialization import MachineRefused, as_tuple
 from raftlog.testing.determinism_guard import Unsealed
 
 MAX_SHARDS = 16

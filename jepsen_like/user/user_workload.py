@@ -29,7 +29,7 @@ from raftlog.core.ids import META_GROUP, GroupId, Micros
 from raftlog.core.topology import shard_name
 from raftlog.machine.call_errors import CallFailed, CallUnknown, MachineFault
 from raftlog.machine.errors import MachineError
-from raftlog.machine.protocols import LogClock
+from raftlog.machine.optional.protocols import LogClock
 from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.testing.determinism_guard import Unsealed
@@ -297,14 +297,14 @@ def _states(world: "World", group: GroupId) -> dict[str, tuple[int, StateMachine
 
 def _latest_clock(world: "World", group: GroupId) -> LogClock:
     """Return the clock of the replica that has applied the latest entry."""
-    nodes = (host.node for host in world.hosts if host.node is not None and group in host.node._replicas)
+    nodes = (host.node for host in world.hosts if host.node is not None and group in host.node.replicas)
     return max(
         (node.replica(group).state.applier.log_clock for node in nodes), key=lambda clock: clock.log_time
     )
 
 
 def _state_of(host: "Host", group: GroupId) -> tuple[int, StateMachine] | None:
-    if host.node is None or group not in host.node._replicas:
+    if host.node is None or group not in host.node.replicas:
         return None
     state = host.node.replica(group).state
     machine = state.applier.machine

@@ -11,12 +11,12 @@ from ssl import SSLContext
 from typing import Any, Self
 
 from raftlog import CallFailed, CallUnknown
-from statemachines.topics.batch import HEADER_BYTES, Batch, batches, with_records
 from statemachines.topics.errors import Code
 from statemachines.topics.kafka.apis import APIS
 from statemachines.topics.kafka.schema import Message, read_message, write_message
 from statemachines.topics.links.messages import Message as Record
 from statemachines.topics.links.messages import decode_batch, encode_batch
+from statemachines.topics.partitions.batch import HEADER_BYTES, Batch, batches, with_records
 
 PRODUCE, FETCH, LIST_OFFSETS, METADATA, SASL_HANDSHAKE, SASL_AUTHENTICATE = 0, 1, 2, 3, 17, 36
 FIND_COORDINATOR, INIT_PRODUCER_ID, ADD_PARTITIONS_TO_TXN, END_TXN = 10, 22, 24, 26

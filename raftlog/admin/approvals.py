@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from raftlog.admin import Absent, Forbidden, Operator, Refused, StatusReply, Unreachable
-from raftlog.node.conditions import Notice
+from raftlog.node.reporting.conditions import Notice
 
 _DISMISSIBLE = (Notice.STATE_UNVERIFIED, Notice.VALUES_DROPPED)
 

@@ -22,7 +22,7 @@ from raftlog.admin.codec import read_member, read_versions
 from raftlog.core.ids import ClusterId, NodeId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.versions import Versions, why_too_old
-from raftlog.node.conditions import Notice
+from raftlog.node.reporting.conditions import Notice
 from raftlog.storage.directory.restored import Share, why_shares_incomplete
 from raftlog.transport.address import host_of, resolve_name
 from raftlog.util.clock import SystemClock

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from raftlog.util.stray_files import list_folder
+from raftlog.util.files.stray_files import list_folder
 from raftlog.util.text import read_file
 
 AUTHORITY = "ca"

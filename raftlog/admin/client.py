@@ -12,6 +12,7 @@ from raftlog.admin import methods
 from raftlog.admin.address_book import AddressBook
 from raftlog.admin.codec import StatusReply
 from raftlog.admin.methods import AdminMethod
+from raftlog.admin.placement_status import PlacementStatus
 from raftlog.admin.port import Absent, AdminPort, Forbidden, GrpcAdminPort, Refused, Unreachable
 from raftlog.admin.values import (
     AddedMachine,
@@ -34,7 +35,6 @@ from raftlog.core.ids import ClusterId, GroupId, Index, NodeId
 from raftlog.core.membership import Membership
 from raftlog.core.membership_change import Change
 from raftlog.core.placement import PlacementChange
-from raftlog.node.placement.status import PlacementStatus
 from raftlog.transport.peer.bulk import ManifestWanted, PieceWanted
 from raftlog.transport.tls import BadTlsFiles, TlsFiles, client_tls
 from raftlog.util.event_loop import require_asyncio, ungrouped

@@ -4,6 +4,7 @@ The table in `raftlog.admin.methods` names the functions of each method. Encoder
 decoders like `read_change`.
 """
 
+from raftlog.admin.placement_status import PlacementStatus
 from raftlog.admin.values import (
     AddedMachine,
     ArchiveReport,
@@ -31,7 +32,6 @@ from raftlog.core.membership_change import AddLearner, Change, Demote, Describe,
 from raftlog.core.placement import PlacementChange
 from raftlog.core.ready import ChangeRefusal, ChangeRefused, Proposed
 from raftlog.core.versions import Versions
-from raftlog.node.placement.status import PlacementStatus
 from raftlog.pb import admin_pb2 as pb
 from raftlog.transport.struct_codec import StructCodec
 from raftlog.util.text import printable

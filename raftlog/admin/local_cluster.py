@@ -20,13 +20,13 @@ from raftlog.admin import Operator, StatusReply, Unreachable
 from raftlog.admin.bootstrap import CannotInitialise, plan_bootstrap, require_statuses, write_record
 from raftlog.admin.chosen_ports import ChosenPorts
 from raftlog.admin.codec import read_start
-from raftlog.admin.deployments import why_not_in_force, why_rejected
-from raftlog.admin.group_view import group_views, select_groups
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members, Unled, commands
 from raftlog.admin.members.placement import drain
 from raftlog.admin.node_process import Launch, launch
 from raftlog.admin.node_process import NodeProcess as NodeProcess
-from raftlog.admin.redundancy import wait_for_verdict
+from raftlog.admin.reports.deployments import why_not_in_force, why_rejected
+from raftlog.admin.reports.group_view import group_views, select_groups
+from raftlog.admin.reports.redundancy import wait_for_verdict
 from raftlog.admin.values import StartProgress
 from raftlog.client.cluster_file import (
     DEFAULT_NODES,
@@ -40,16 +40,16 @@ from raftlog.client.cluster_file import (
 )
 from raftlog.client.cluster_file import ClusterFailed as ClusterFailed
 from raftlog.core.ids import ClusterId, NodeId
-from raftlog.machine.naming import SHORT_NAMES, MachineFlag, spec_of_class, why_not_importable
+from raftlog.machine.routing.naming import SHORT_NAMES, MachineFlag, spec_of_class, why_not_importable
 from raftlog.node.membership.removal import EXIT_CODE
 from raftlog.node.results import REPLAY_DIFFERS_TEXT
 from raftlog.storage.directory.identity import nesting_warning
 from raftlog.storage.local_disk import is_locked
-from raftlog.util import hash_seed
 from raftlog.util.clock import SystemClock, keep_time_running, monotonic_seconds
 from raftlog.util.event_loop import require_asyncio
+from raftlog.util.files.private_files import make_private
 from raftlog.util.first_run import OUTPUT_FILE, OUTPUT_VARIABLE
-from raftlog.util.private_files import make_private
+from raftlog.util.process import hash_seed
 from raftlog.util.units import Duration, to_seconds
 from raftlog.util.waiting import QUIET_SECONDS, WaitReporter
 from raftlog.util.worker import refuse_if_importing

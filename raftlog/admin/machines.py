@@ -6,16 +6,16 @@ from dataclasses import dataclass
 from itertools import pairwise
 
 from raftlog.admin import Forbidden, Refused, StatusReply, Unreachable
-from raftlog.admin.archives import describe_archive
 from raftlog.admin.codec import ListedMachine
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members, Unled
-from raftlog.admin.status import known_archives
+from raftlog.admin.reports.archives import describe_archive
+from raftlog.admin.reports.status import known_archives
 from raftlog.admin.values import AddedMachine
 from raftlog.core.group_list import why_invalid_attached_count
 from raftlog.core.ids import GroupId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.topology import Topology, machine_name_in, shard_name
-from raftlog.machine.naming import MachineFlag, default_name
+from raftlog.machine.routing.naming import MachineFlag, default_name
 
 _CHECK = "raftlog machine list"
 _POLL_SECONDS = 0.05

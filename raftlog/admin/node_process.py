@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import IO, Protocol, TypeAlias
 
 from raftlog.client.cluster_file import NodeEntry
-from raftlog.util.private_files import private_opener
+from raftlog.util.files.private_files import private_opener
 
 _ERROR_PREFIX = "raftlog: "
 """The prefix of every error message of the `raftlog` command."""

@@ -8,13 +8,13 @@ from dataclasses import dataclass, field, replace
 from raftlog.admin import Forbidden, Refused, StatusReply, Unreachable
 from raftlog.admin.bootstrap import awaits_restart
 from raftlog.admin.codec import read_finding
-from raftlog.admin.deployments import is_standby
 from raftlog.admin.members import Members, MembersView, Unled
-from raftlog.admin.status import release_of
+from raftlog.admin.reports.deployments import is_standby
+from raftlog.admin.reports.status import release_of
 from raftlog.admin.values import ComparisonProgress
 from raftlog.core.digests import Difference, WrongStateRecord
 from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
-from raftlog.node.conditions import Problem
+from raftlog.node.reporting.conditions import Problem
 
 _POLL_SECONDS = 0.1
 _FIRST_POLL_SHARE = 1 / 8

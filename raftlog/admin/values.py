@@ -15,7 +15,7 @@ from raftlog.core.membership import MembershipAt
 from raftlog.core.ready import ChangeRefused, Proposed
 from raftlog.core.split import Split
 from raftlog.core.status import StatesCompared
-from raftlog.machine.split_risks import Finding
+from raftlog.machine.routing.split_risks import Finding
 
 
 class Joining(msgspec.Struct, frozen=True, kw_only=True):
@@ -320,7 +320,7 @@ class LogResponse(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SourceFile(msgspec.Struct, frozen=True):
-    """A source file of a state machine class, as `raftlog.upgrade.source_store` keeps it."""
+    """A source file of a state machine class, as `raftlog.deploy.old_code.source_store` keeps it."""
 
     name: str
     content: bytes

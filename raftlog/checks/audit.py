@@ -56,13 +56,13 @@ from raftlog.machine.applying.snapshot_check import difference
 from raftlog.machine.event import encode_event
 from raftlog.machine.method import changes_when_decoded
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.rollback import is_rolled_back
 from raftlog.machine.sandbox.calls import OutsideEffect, in_sandbox
-from raftlog.machine.serialization import has_post_init
 from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import ApplyStopped, Context, StateMachine
+from raftlog.machine.tracking.rollback import is_rolled_back
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.codec import RESULTS, decoder
+from raftlog.machine.values.serialization import has_post_init
 
 _NEW_APPLIER_EVERY = 8
 """How many restores one applier performs. A new applier also has new context variables, but takes longer to create

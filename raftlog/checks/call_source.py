@@ -13,10 +13,10 @@ import msgspec
 from raftlog.checks.command_log import CommandLog
 from raftlog.checks.generate.calls import decode_call
 from raftlog.machine.method import Call
-from raftlog.machine.serialization import USER_ERRORS, map_deep
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.models import is_model, is_pydantic_dataclass
 from raftlog.machine.values.ordered_sets import in_order
+from raftlog.machine.values.serialization import USER_ERRORS, map_deep
 
 
 def check_source(machine: type[Machine], log: CommandLog, options: str = "") -> str:

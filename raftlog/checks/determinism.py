@@ -10,11 +10,11 @@ from math import inf
 from random import Random
 from typing import Final
 
+from raftlog.add_ons import offered
 from raftlog.checks.audit import Defect
 from raftlog.checks.command_log import CommandLog
 from raftlog.checks.debugging import debug_session, show_output
 from raftlog.checks.detectors.timeout import TIMEOUT_SECONDS, warn_stopped_early
-from raftlog.checks.division import DivisionWarning, find_division_problem
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.checks.generate.logs import LENGTH, MAX_STEPS, GeneratedLog, generate_log
 from raftlog.checks.generate.values import CannotGenerate
@@ -22,9 +22,8 @@ from raftlog.checks.replicas import Invariant, Replicas
 from raftlog.checks.state_growth import find_growing_sort
 from raftlog.checks.subprocess_replay import CannotImport
 from raftlog.core.ids import Micros
-from raftlog.machine.applying.class_check import check_class
 from raftlog.machine.applying.snapshot_check import check_restorable
-from raftlog.machine.division import declares_division
+from raftlog.machine.guards.class_check import check_class
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.util.units import Duration, to_seconds
@@ -157,15 +156,10 @@ def check_machine(
             warnings.warn(text, SlowCommandWarning, stacklevel=2)
         if defect is not None:
             raise CheckFailed(defect.problem + reproduction) from defect.cause
-        if declares_division(machine):
+        for check_logs in offered("check_logs"):
             logs = [each.log for each in generated] if commands is None else [CommandLog(commands, times)]
-            division_warnings: set[str] = set()
-            if division_problem := find_division_problem(
-                machine, logs, queries, on_warning=division_warnings.add
-            ):
-                raise CheckFailed(division_problem)
-            for text in sorted(division_warnings):
-                warnings.warn(text, DivisionWarning, stacklevel=2)
+            if problem := check_logs(machine, logs, queries):
+                raise CheckFailed(problem)
         # The class is deterministic. Finally, look for a command that gets slower as the state grows.
         growth_problem = ""
         if commands is None and issubclass(machine, Machine):

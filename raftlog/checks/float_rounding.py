@@ -22,9 +22,9 @@ from raftlog.checks.formatting import call_text
 from raftlog.checks.replay import stepped_factory
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.result import Result
-from raftlog.machine.serialization import split_call
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.serialization import split_call
 from raftlog.util.worker.fork import run_in_fork
 
 MAX_EXACT_INT: Final = 2**53

@@ -14,14 +14,14 @@ from typing import Any
 import msgspec
 import xxhash
 
+from raftlog.add_ons import offered
 from raftlog.checks.detectors.divergence import RecordedLine, recording
-from raftlog.checks.lineage import LineageApplier
 from raftlog.core.entry import Entry
 from raftlog.core.ids import META_GROUP, Micros
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.partial_updates import run_with_final_check
+from raftlog.machine.guards.partial_updates import run_with_final_check
 from raftlog.machine.handler import share_handlers
-from raftlog.machine.protocols import (
+from raftlog.machine.optional.protocols import (
     BindsToSessions,
     KeepsTimes,
     KnowsItsShard,
@@ -31,9 +31,9 @@ from raftlog.machine.protocols import (
 )
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.sandbox.scope import active, run_outside
-from raftlog.machine.serialization import encode_result
 from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import Context, StateMachine
+from raftlog.machine.values.serialization import encode_result
 
 HASHED_BYTES = 64 << 20
 """The budget of state bytes to encode for one log. The larger a state, the less often it is hashed."""
@@ -171,7 +171,8 @@ def stepped_factory(
 
 def applier_for(log: Sequence[Entry], make: Callable[[], StateMachine]) -> Applier:
     """Return a new applier in the group of a log. The group is part of the seed of `Context.random`."""
-    return LineageApplier(make, group=log[0].group if log else META_GROUP, checks_code=False)
+    kind: type[Applier] = next(iter(offered("ReplayApplier")), Applier)
+    return kind(make, group=log[0].group if log else META_GROUP, checks_code=False)
 
 
 def apply_with_hook(

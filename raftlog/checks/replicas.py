@@ -10,6 +10,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Final, Self
 
+from raftlog.add_ons import offered
 from raftlog.checks.audit import Audit, Defect
 from raftlog.checks.call_source import call_source
 from raftlog.checks.command_log import CommandLog, TimedLog, entry_of
@@ -24,7 +25,6 @@ from raftlog.checks.replay import PROBE_RESULT, apply_with_hook, outcome_of
 from raftlog.checks.reproduction import FindDefect, as_source, differs_between, shrink
 from raftlog.checks.state_access import at_log_time, read_states
 from raftlog.checks.subprocess_replay import CannotImport, ReplayProcess
-from raftlog.checks.unordered_sql import find_unordered_select
 from raftlog.core.entry import Entry
 from raftlog.core.ids import Micros
 from raftlog.machine.result import Result
@@ -217,16 +217,17 @@ class Replicas:
         timed = TimedLog(log, self.machine.version)
         audit = self._new_audit(timed)
         defect = audit.run(timed.entries, timed.add_due_timer)
-        defect = defect or self._check_unordered_sql(timed.entries) or self._end_sessions(timed.entries)
+        defect = defect or self._check_in_add_ons(timed.entries) or self._end_sessions(timed.entries)
         return defect, audit, timed
 
     def _end_sessions(self, entries: Sequence[Entry]) -> Defect | None:
         invariant = self._broken_invariant if self._invariant is not None else None
         return check_session_ends(self.machine, entries, invariant, allow_faults=self._faults)
 
-    def _check_unordered_sql(self, entries: Sequence[Entry]) -> Defect | None:
+    def _check_in_add_ons(self, entries: Sequence[Entry]) -> Defect | None:
         queries = [*self.queries, *self._more_queries]
-        problem = find_unordered_select(self.machine, entries, queries=queries)
+        problems = (find(self.machine, entries, queries=queries) for find in offered("find_defect"))
+        problem = next(filter(None, problems), "")
         return Defect("determinism", problem) if problem else None
 
     def _new_audit(self, log: TimedLog, *, skip_restored: bool = False) -> Audit:

@@ -6,7 +6,7 @@ from traceback import walk_tb
 from types import FrameType
 from typing import Final
 
-from raftlog.machine.protocols import LogClock
+from raftlog.machine.optional.protocols import LogClock
 from raftlog.machine.sandbox.calls import sandbox_of
 from raftlog.machine.sandbox.queries import QueryScope
 from raftlog.machine.state_kinds import access_to

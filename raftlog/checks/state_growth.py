@@ -21,10 +21,10 @@ from raftlog.checks.detectors.timeout import CommandTimeout, StepCounter, run_li
 from raftlog.checks.detectors.tracing import is_user_code
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.serialization import split_call
 from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.tracking.containers import TrackedList
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.serialization import split_call
 from raftlog.util.worker.fork import run_in_fork
 
 _CALLS: Final = (10, 30, 1_200, 1_500)

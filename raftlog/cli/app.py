@@ -1,22 +1,22 @@
 """The top-level `raftlog` command group, which loads subcommands lazily and turns errors into exit codes."""
 
 import errno
-import importlib
 import io
 import os
 import sys
 import traceback
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from pkgutil import resolve_name
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from raftlog.cli.exit_codes import CommandFailed, Exit, exit_code_of
-from raftlog.cli.plugins import _BUNDLED_PLUGINS, plugin_command, plugins
+from raftlog.cli.plugins import _BUNDLED_PLUGINS, add_on_commands, plugin_command, plugins
 from raftlog.cli.plugins import ENTRY_POINT_GROUP as ENTRY_POINT_GROUP
-from raftlog.util import hash_seed
-from raftlog.util.process_exit import exit_despite_threads
+from raftlog.util.process import hash_seed
+from raftlog.util.process.process_exit import exit_despite_threads
 from raftlog.util.text import printable
 from raftlog.util.version import __version__
 
@@ -80,6 +80,11 @@ _COMMANDS_BY_TASK = {
 }
 """The sections of `--help`, the everyday ones first. With these summaries, `--help` imports no command."""
 _OWN_COMMANDS = [name for commands in _COMMANDS_BY_TASK.values() for name in commands]
+_FOLDERS = {
+    **dict.fromkeys(("new", "cluster", "kill", "restart", "demo", "docs"), "develop."),
+    **dict.fromkeys(("dismiss", "accept", "skip", "readdress", "log"), "repair."),
+}
+"""The subpackages of `raftlog.cli.commands`, by the commands that they hold."""
 
 _WRITE_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errno.EBADF)
 """Error numbers that are blamed on standard output if the `OSError` has no file name."""
@@ -113,8 +118,8 @@ class LazyCommandGroup(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import and return the command with this name, or None if there is no such command."""
         if cmd_name in _OWN_COMMANDS and cmd_name not in _BUNDLED_PLUGINS:
-            module = importlib.import_module(f"raftlog.cli.commands.{cmd_name.replace('-', '_')}")
-            command = getattr(module, "command")  # noqa: B009 - of any module
+            own = f"raftlog.cli.commands.{_FOLDERS.get(cmd_name, '')}{cmd_name.replace('-', '_')}:command"
+            command = resolve_name(add_on_commands(cmd_name).get(cmd_name, own))
             assert isinstance(command, click.Command), f"{cmd_name} is not a click command"
             return command
         return plugin_command(cmd_name)
@@ -164,7 +169,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
         defer_ready_made_tables()
     if _REPLAYING_COMMANDS.intersection(words[:1]):
-        from raftlog.util.process_limits import enlarge_main_stack
+        from raftlog.util.process.process_limits import enlarge_main_stack
 
         enlarge_main_stack()
     code = run(words)

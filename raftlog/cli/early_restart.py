@@ -5,7 +5,7 @@ import sys
 from collections.abc import Sequence
 from contextlib import suppress
 
-from raftlog.util import hash_seed
+from raftlog.util.process import hash_seed
 
 _RESTARTING_COMMANDS = frozenset(("serve", "cluster", "at", "history", "restore", "salvage"))
 

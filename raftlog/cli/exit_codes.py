@@ -51,19 +51,17 @@ def exit_code_of(error: Exception) -> int:
         return error.exit_code
     # Imported lazily: these imports would take a tenth of the run time of `raftlog kv get`.
     from raftlog.admin import Unreachable
-    from raftlog.admin.backup.format import BackupDamaged
     from raftlog.admin.bootstrap import HalfInitialised
     from raftlog.admin.members import ChangeUnknown, Unled
-    from raftlog.archive.errors import ArchiveDamaged
     from raftlog.machine.call_errors import CallUnknown
-    from raftlog.storage import LogDamaged
+    from raftlog.storage.errors import DataDamaged
 
     match error:
         case Unreachable() | Unled():
             return Exit.UNREACHABLE
         case CallUnknown() | HalfInitialised() | ChangeUnknown():
             return Exit.UNKNOWN
-        case LogDamaged() | BackupDamaged() | ArchiveDamaged():
+        case DataDamaged():
             return Exit.DAMAGED
         case _:
             return Exit.FAILED

@@ -18,9 +18,9 @@ from typing import BinaryIO, NamedTuple, NoReturn
 
 from raftlog.admin.local_cluster import LocalCluster
 from raftlog.admin.node_process import Process, module_command, node_environment
-from raftlog.util import hash_seed
-from raftlog.util.fork_safety import is_grpc_running
-from raftlog.util.private_files import private_opener
+from raftlog.util.files.private_files import private_opener
+from raftlog.util.process import hash_seed
+from raftlog.util.process.fork_safety import is_grpc_running
 from raftlog.util.worker.process import read_frame, write_frame
 
 
@@ -37,7 +37,7 @@ def forked_nodes(cluster: LocalCluster) -> Iterator[None]:
         yield
         return
     import_module("raftlog.cli.commands.serve")
-    import_module("raftlog.server.build_info").source_digest()
+    import_module("raftlog.server.runtime.build_info").source_digest()
     gc.freeze()  # a collection would copy every page
     forks, new_interpreter = list[_Fork](), cluster.launch
     with suppress(OSError):

@@ -29,11 +29,11 @@ from raftlog.client.cluster_file import ClusterFailed, ClusterFile
 from raftlog.client.discovery import NODES_VARIABLE as NODES_VARIABLE
 from raftlog.client.discovery import FoundCluster, NoCluster, find_cluster, find_project, start_command
 from raftlog.machine.builtin.sessions import DEFAULT_TTL
-from raftlog.machine.naming import spec_of_class
+from raftlog.machine.routing.naming import spec_of_class
 from raftlog.machine.typed_machine import Machine
 from raftlog.server import Address, BadAddress
 from raftlog.transport.tls import CA_VARIABLE, BadTlsFiles, TlsFiles
-from raftlog.util.startup import default_sigterm_handler
+from raftlog.util.process.startup import default_sigterm_handler
 from raftlog.util.units import Duration
 
 if TYPE_CHECKING:
@@ -137,7 +137,7 @@ class Invocation:
 
         The result is empty if the caller may not read the cluster's status.
         """
-        from raftlog.admin.status import cluster_statuses, group_locations
+        from raftlog.admin.reports.status import cluster_statuses, group_locations
 
         return group_locations(self.run(cluster_statuses))
 

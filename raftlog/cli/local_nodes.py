@@ -12,7 +12,7 @@ import click
 from raftlog.admin import Operator, StatusReply
 from raftlog.admin.local_cluster import describe_start
 from raftlog.admin.node_process import NodeProcess
-from raftlog.admin.status import NodeStatuses, cluster_problem
+from raftlog.admin.reports.status import NodeStatuses, cluster_problem
 from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.invocation import default_cluster, resolve_addresses
 from raftlog.cli.parameters import DIRECTORY

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 from raftlog.cli.exit_codes import CommandFailed
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.call_errors import CallError
-from raftlog.machine.directory import MachineDirectory, NoSuchMachine
+from raftlog.machine.routing.directory import MachineDirectory, NoSuchMachine
 from raftlog.machine.state_machine import GROUPS
 from raftlog.transport.client.consistency import Level
 

@@ -9,7 +9,7 @@ import click
 
 from raftlog.core.group_list import GroupList, ListedGroup
 from raftlog.core.topology import machine_name_in
-from raftlog.machine.naming import SHORT_NAMES, MachineFlag, default_name
+from raftlog.machine.routing.naming import SHORT_NAMES, MachineFlag, default_name
 from raftlog.machine.state_machine import StateMachine
 from raftlog.server import BadMachine, load_machine
 from raftlog.server.machine_loader import (

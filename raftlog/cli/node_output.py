@@ -1,6 +1,6 @@
 """`NodeOutput`: lends the terminal of `raftlog cluster` to the user's code, for prints, tracebacks and debuggers.
 
-`raftlog.server.terminal` is the other end, in the nodes.
+`raftlog.server.runtime.terminal` is the other end, in the nodes.
 """
 
 import asyncio

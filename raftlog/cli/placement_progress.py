@@ -4,8 +4,8 @@ from time import monotonic
 
 from rich.progress import Progress
 
+from raftlog.admin.placement_status import PlacementStatus
 from raftlog.cli.terminal import print_note
-from raftlog.node.placement.status import PlacementStatus
 
 _FIRST_NOTE_SECONDS = 15.0
 _NOTE_INTERVAL_SECONDS = 60.0

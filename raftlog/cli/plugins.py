@@ -5,6 +5,8 @@ from typing import Any
 
 import click
 
+from raftlog.add_ons import offered
+
 ENTRY_POINT_GROUP = "raftlog.commands"
 """The entry-point group in which a package registers its click commands."""
 
@@ -16,6 +18,12 @@ _BUNDLED_PLUGINS = {
     "topics": "statemachines.topics.cli:topics",
 }
 """The plugins that ship with raftlog. Scanning entry points would take a tenth of the run time of `kv get`."""
+
+
+def add_on_commands(prefix: str) -> dict[str, str]:
+    """Return the `module:attribute` of each add-on's command whose words begin with `prefix`."""
+    offers = (item for commands in offered("COMMANDS") for item in commands.items())
+    return {words: place for words, place in offers if words.startswith(prefix)}
 
 
 def plugins() -> dict[str, str]:

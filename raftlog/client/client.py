@@ -31,11 +31,11 @@ from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
 from raftlog.core.topology import GroupName
 from raftlog.machine.builtin.sessions import LONGEST_TTL, SHORTEST_TTL
 from raftlog.machine.call_errors import call_error
-from raftlog.machine.directory import ServedMachine, ShardedMachine, StableName
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import BEGINNING, AnyEvent, Now, Position
 from raftlog.machine.method import Call, Method, QueryWithErrors
 from raftlog.machine.result import Result
+from raftlog.machine.routing.directory import ServedMachine, ShardedMachine, StableName
 from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.typed_machine import Machine
 from raftlog.transport.address import check_ports
@@ -46,7 +46,7 @@ from raftlog.transport.client.relay import RelayDialer
 from raftlog.transport.tls import TlsFiles, client_tls
 from raftlog.util.clock import SystemClock, keep_time_running
 from raftlog.util.event_loop import USE_BLOCKING_CLIENT, require_asyncio
-from raftlog.util.fork_safety import check_same_process, fork_count, forks, grpc_works
+from raftlog.util.process.fork_safety import check_same_process, fork_count, forks, grpc_works
 from raftlog.util.units import Duration, to_seconds
 from raftlog.util.worker import refuse_if_importing
 

@@ -9,7 +9,7 @@ from random import Random
 import msgspec
 
 from raftlog.util.clock import SystemClock
-from raftlog.util.fsync import sync_file
+from raftlog.util.files.fsync import sync_file
 from raftlog.util.text import decode_text, read_file
 
 FILE = "cluster.json"

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from raftlog.client.router import Router
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.call_errors import call_error
-from raftlog.machine.directory import MachineDirectory
 from raftlog.machine.result import Result
+from raftlog.machine.routing.directory import MachineDirectory
 from raftlog.transport.client.consistency import Level
 
 

@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from raftlog.core.ids import ClusterId, GroupId
 from raftlog.core.split import replacing_split
 from raftlog.core.topology import Group
-from raftlog.machine.directory import MachineDirectory
 from raftlog.machine.event import BEGINNING, Position, group_of_history, history_of
+from raftlog.machine.routing.directory import MachineDirectory
 from raftlog.machine.shard_key import shard_of_key
 
 

@@ -20,8 +20,8 @@ from typing import Any, TypeVar
 from raftlog.client.client import ENTERED_TWICE, Client
 from raftlog.transport.client.link import Dialer
 from raftlog.util.clock import monotonic_seconds
-from raftlog.util.fork_safety import check_same_process, fork_count
-from raftlog.util.native_threads import make_flag, start_thread, uses_green_threads
+from raftlog.util.process.fork_safety import check_same_process, fork_count
+from raftlog.util.process.native_threads import make_flag, start_thread, uses_green_threads
 from raftlog.util.worker import refuse_if_importing
 
 T = TypeVar("T")

@@ -17,8 +17,8 @@ import msgspec
 from raftlog.client.dial_queue import no_dial, wait_to_dial
 from raftlog.client.subscription_errors import Compacted, FailedNodes, NodeFailure, SubscriptionRefused
 from raftlog.core.ids import GroupId
-from raftlog.machine.directory import MachineDirectory
 from raftlog.machine.event import Position, group_of_history
+from raftlog.machine.routing.directory import MachineDirectory
 from raftlog.transport.backoff import Backoff
 from raftlog.transport.client.frames import (
     SPLIT,

@@ -31,13 +31,13 @@ from raftlog.machine.calls import (
     not_a_method_error,
     version_of,
 )
-from raftlog.machine.directory import StableName
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import BEGINNING, Position
 from raftlog.machine.method import Call, Method
 from raftlog.machine.result import Kind, Refusal, Result, refusal
-from raftlog.machine.sharding import merge_results, partial_command_reason
-from raftlog.machine.split_routing import WAS_SPLIT
+from raftlog.machine.routing.directory import StableName
+from raftlog.machine.routing.sharding import merge_results, partial_command_reason
+from raftlog.machine.routing.split_routing import WAS_SPLIT
 from raftlog.machine.state_machine import GROUPS
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.transport.client.consistency import Level, LevelKind

@@ -13,12 +13,12 @@ from raftlog.client.engine import Engine, EngineOptions, OrderedEngine
 from raftlog.client.methods import Calls
 from raftlog.client.router import Router, Routes, Target
 from raftlog.core.ids import GroupId
-from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.event import Position
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.routing.directory import NoSuchMachine
+from raftlog.machine.routing.sharding import fits_any_shard
 from raftlog.machine.shard_key import NotShardable
-from raftlog.machine.sharding import fits_any_shard
 from raftlog.transport.client.consistency import Level
 
 MakeEngine: TypeAlias = Callable[[EngineOptions, Callable[[bytes], object]], OrderedEngine]

@@ -29,7 +29,7 @@ from raftlog.transport.client.link import (
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.transport.tls import BadTlsFiles
 from raftlog.util.event_loop import Wakeup, call_soon_if_open
-from raftlog.util.fork_safety import fork_count
+from raftlog.util.process.fork_safety import fork_count
 
 OnReport: TypeAlias = Callable[[LeaderReport | None], None]
 """Receives a node's report, or None if the node cannot be reached or declines."""

@@ -16,7 +16,7 @@ from raftlog.machine.calls import decode_result, encode_call, is_query
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method
 from raftlog.machine.result import Result
-from raftlog.machine.sharding import merge_results
+from raftlog.machine.routing.sharding import merge_results
 from raftlog.transport.client.frames import MISROUTED
 from raftlog.transport.client.watching import (
     NOTHING,

@@ -22,17 +22,17 @@ from raftlog.client.probes import ProbeStreams
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId
 from raftlog.core.split import Split
 from raftlog.core.topology import GroupName, Topology
-from raftlog.machine.directory import MachineDirectory, NoSuchMachine, ServedMachine, ShardedMachine
 from raftlog.machine.event import Position, group_of_history
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.machine.shard_key import NotShardable
-from raftlog.machine.sharding import MalformedCall, fits_any_shard, shard_of
-from raftlog.machine.split_routing import (
+from raftlog.machine.routing.directory import MachineDirectory, NoSuchMachine, ServedMachine, ShardedMachine
+from raftlog.machine.routing.sharding import MalformedCall, fits_any_shard, shard_of
+from raftlog.machine.routing.split_routing import (
     WAS_SPLIT,
     group_with_result,
     serving_group,
 )
+from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.state_machine import GROUPS
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.frames import (

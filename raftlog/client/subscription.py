@@ -30,7 +30,6 @@ from raftlog.core.ids import META_GROUP, ClusterId, GroupId
 from raftlog.core.topology import GroupName
 from raftlog.machine.call_errors import CallError
 from raftlog.machine.call_layout import outline_of
-from raftlog.machine.directory import MachineDirectory, ServedMachine, event_name
 from raftlog.machine.event import (
     BEGINNING,
     NOW,
@@ -42,6 +41,7 @@ from raftlog.machine.event import (
     history_of,
 )
 from raftlog.machine.invalid_defaults import lenient_decoder
+from raftlog.machine.routing.directory import MachineDirectory, ServedMachine, event_name
 from raftlog.machine.shard_key import has_shard_tag, shard_of_key
 from raftlog.machine.values.type_tree import type_tree
 from raftlog.transport.client.frames import (
@@ -58,7 +58,7 @@ from raftlog.transport.client.link import Dialer, Link, LinkBroken, Purpose
 from raftlog.transport.client.pieces import ClientEnd
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.util.event_loop import USE_BLOCKING_CLIENT, require_asyncio
-from raftlog.util.fork_safety import check_same_process, fork_count
+from raftlog.util.process.fork_safety import check_same_process, fork_count
 
 _POLL_SECONDS = 0.1
 _LOOKUP_RETRY_SECONDS = 0.5

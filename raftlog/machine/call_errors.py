@@ -4,7 +4,7 @@ import msgspec
 
 from raftlog.machine.builtin.idempotency import KEY_REUSED
 from raftlog.machine.result import Kind, Refusal, Result, refusal
-from raftlog.machine.rollback import NOTHING_CHANGED, UNEXPLAINED_FAULT
+from raftlog.machine.tracking.rollback import NOTHING_CHANGED, UNEXPLAINED_FAULT
 from raftlog.machine.typed_machine import INVALID_ARGUMENT
 from raftlog.util.picklable_error import Portable
 

@@ -25,7 +25,6 @@ from msgspec.msgpack import encode
 
 from raftlog.machine.errors import TAG_FIELD
 from raftlog.machine.saving.plain_data import split_map
-from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.values.codec import (
     ARGUMENTS,
     ARGUMENTS_IN_UTC,
@@ -48,6 +47,7 @@ from raftlog.machine.values.nodes import (
     children,
     unwrapped,
 )
+from raftlog.machine.values.serialization import USER_ERRORS
 from raftlog.machine.values.type_tree import has_renamed_keys
 
 _split_array = msgspec.msgpack.Decoder(list[Raw]).decode

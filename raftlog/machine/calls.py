@@ -34,9 +34,9 @@ from raftlog.machine.call_errors import (  # noqa: F401
 )
 from raftlog.machine.method import Call, Method, QueryMethod
 from raftlog.machine.result import Kind, Refusal, Result
-from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.typed_machine import INVALID_ARGUMENT, Machine, machine_methods, public_methods
 from raftlog.machine.values.codec import Mismatch
+from raftlog.machine.values.serialization import MachineRefused
 from raftlog.machine.values.validation import ConvertedValue, InvalidValue
 
 

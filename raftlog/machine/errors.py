@@ -13,14 +13,6 @@ import msgspec
 
 from raftlog.core.versions import KEEPS_VALUES
 from raftlog.machine.invalid_defaults import lenient_decoder
-from raftlog.machine.serialization import (
-    MachineRefused,
-    encode_result,
-    encode_whole,
-    split_call,
-    why_unsupported,
-)
-from raftlog.machine.value_encoders import ResultEncoder
 from raftlog.machine.values.conversions import ConvertedFrom
 from raftlog.machine.values.object_fields import SCALAR_TYPES
 from raftlog.machine.values.renames import (
@@ -31,6 +23,14 @@ from raftlog.machine.values.renames import (
     split_rename,
     with_rename,
 )
+from raftlog.machine.values.serialization import (
+    MachineRefused,
+    encode_result,
+    encode_whole,
+    split_call,
+    why_unsupported,
+)
+from raftlog.machine.values.value_encoders import ResultEncoder
 from raftlog.past.levels import RELEASE_0_2
 from raftlog.util.annotations import annotations_of, hints_of, signature_of
 from raftlog.util.picklable_error import Portable

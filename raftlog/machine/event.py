@@ -15,12 +15,12 @@ import msgspec
 
 from raftlog.core.ids import ClusterId, GroupId, Index
 from raftlog.core.versions import LEVEL
-from raftlog.machine.serialization import (
+from raftlog.machine.values.models import is_model
+from raftlog.machine.values.serialization import (
     MachineRefused,
     why_unsupported,
 )
-from raftlog.machine.value_encoders import ResultEncoder
-from raftlog.machine.values.models import is_model
+from raftlog.machine.values.value_encoders import ResultEncoder
 from raftlog.util.annotations import with_deferred_imports
 from raftlog.util.picklable_error import Portable
 

@@ -13,8 +13,8 @@ from weakref import WeakKeyDictionary
 
 from raftlog.machine.event import AnyEvent
 from raftlog.machine.method import Method
-from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.values.serialization import MachineRefused
 from raftlog.util.annotations import hints_of, signature_of
 from raftlog.util.units import Duration, to_seconds
 

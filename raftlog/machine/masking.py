@@ -11,11 +11,11 @@ from typing import Any, Final
 from msgspec import inspect as shapes
 
 from raftlog.machine.method import Call
-from raftlog.machine.serialization import split_call
 from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.machine.values.nodes import ModelType, children
+from raftlog.machine.values.serialization import split_call
 from raftlog.machine.values.type_tree import type_tree
 
 MASK: Final = "**********"

@@ -33,24 +33,11 @@ from raftlog.machine.call_layout import Layout, Part, has_fields, layout_of, out
 from raftlog.machine.errors import TAG_FIELD, MachineError, error_decoder, error_shapes, union_of
 from raftlog.machine.invalid_defaults import ForbiddenDefaults, lenient_decoder
 from raftlog.machine.result import check_result_size
-from raftlog.machine.serialization import (
-    USER_ERRORS,
-    MachineRefused,
-    as_tuple,
-    contains,
-    has_post_init,
-    has_private_fields,
-    skips_unknown,
-    split_call,
-    why_unsupported,
-    with_private_fields,
-)
 from raftlog.machine.shard_key import ShardBy, ShardRule
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.tracking.state import SLOT
 from raftlog.machine.tracking.undo_log import running
 from raftlog.machine.tracking.value_tree import form_of
-from raftlog.machine.value_encoders import SORTED_LEVEL, ResultEncoder, has_order_or_offset, native_encoder
 from raftlog.machine.values.caches import with_limited_cache
 from raftlog.machine.values.codec import ARGUMENTS, ARGUMENTS_IN_UTC, decoder, own_decoder, own_encoder
 from raftlog.machine.values.durations import (
@@ -64,8 +51,26 @@ from raftlog.machine.values.models import default_of, is_field_info
 from raftlog.machine.values.nodes import OBJECT_TYPES, CallerDefault, children, has_node
 from raftlog.machine.values.object_fields import ObjectChecker
 from raftlog.machine.values.renames import InvalidRename, RenamedFrom, renames_in, split_rename, with_rename
+from raftlog.machine.values.serialization import (
+    USER_ERRORS,
+    MachineRefused,
+    as_tuple,
+    contains,
+    has_post_init,
+    has_private_fields,
+    skips_unknown,
+    split_call,
+    why_unsupported,
+    with_private_fields,
+)
 from raftlog.machine.values.type_tree import is_native, type_tree
 from raftlog.machine.values.validation import ArgumentRules, has_rules
+from raftlog.machine.values.value_encoders import (
+    SORTED_LEVEL,
+    ResultEncoder,
+    has_order_or_offset,
+    native_encoder,
+)
 from raftlog.util.annotations import hints_of, signature_of
 
 Direct = ParamSpec("Direct")
@@ -232,7 +237,7 @@ def as_transaction[R](
 
     @wraps(original)
     def call(machine: object, /, *args: Any, **kwargs: Any) -> Any:
-        from raftlog.machine.applying.plain_calls import call_directly
+        from raftlog.machine.guards.plain_calls import call_directly
 
         return call_directly(function, machine, args, kwargs, method)
 
@@ -543,7 +548,7 @@ class Call:
 
     @cached_property
     def signature_hash(self) -> int:
-        """A hash of the parameters, with their types and defaults (`raftlog.machine.call_signatures`)."""
+        """A hash of the parameters, with their types and defaults (`raftlog.machine.releases.call_signatures`)."""
         return signature_in(self.layout)
 
     @cached_property

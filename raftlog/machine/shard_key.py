@@ -15,8 +15,8 @@ import msgspec
 from msgspec import inspect as shapes
 from xxhash import xxh64_intdigest
 
-from raftlog.machine.serialization import USER_ERRORS, MachineRefused, as_tuple
 from raftlog.machine.values.nodes import unwrapped
+from raftlog.machine.values.serialization import USER_ERRORS, MachineRefused, as_tuple
 from raftlog.machine.values.type_tree import is_converted, type_tree
 
 ShardKey: TypeAlias = str | bytes | int | UUID | Enum

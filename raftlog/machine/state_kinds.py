@@ -11,14 +11,14 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
-from raftlog.machine.protocols import KeepsFiles, SharesFiles
+from raftlog.machine.optional.protocols import KeepsFiles, SharesFiles
 from raftlog.machine.result import Result
-from raftlog.machine.rollback import rolls_back
 from raftlog.machine.saving.shared_file import SharedFile
-from raftlog.machine.serialization import USER_ERRORS, MachineRefused
 from raftlog.machine.state_machine import Context, StateMachine
+from raftlog.machine.tracking.rollback import rolls_back
 from raftlog.machine.tracking.state import idle_state, tracked_state
 from raftlog.machine.values.renames import StoredKeys
+from raftlog.machine.values.serialization import USER_ERRORS, MachineRefused
 
 T = TypeVar("T")
 

@@ -24,9 +24,9 @@ from raftlog.core.versions import (
     SEPARATES_TIMER_NAMES,
 )
 from raftlog.machine.event import MAX_BYTES_PER_COMMAND, AnyEvent, EventBuffer, check_events
+from raftlog.machine.optional.undo import Undo
 from raftlog.machine.result import Result
 from raftlog.machine.saving.attributes import ClassState
-from raftlog.machine.serialization import MachineRefused, as_tuple
 from raftlog.machine.shard_key import ShardNumbers
 from raftlog.machine.timer_requests import (
     KeptTimerChange,
@@ -38,8 +38,8 @@ from raftlog.machine.timer_requests import (
     reject_ambiguous_options,
     stored_name,
 )
-from raftlog.machine.undo import Undo
 from raftlog.machine.values.durations import to_milliseconds
+from raftlog.machine.values.serialization import MachineRefused, as_tuple
 from raftlog.past.levels import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6
 from raftlog.util.picklable_error import Portable
 from raftlog.util.text import describe_error

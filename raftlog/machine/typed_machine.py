@@ -22,19 +22,19 @@ from raftlog.machine.errors import MachineError, encode_error, is_declared
 from raftlog.machine.event import AnyEvent
 from raftlog.machine.method import Call, CommandMethod, Method, as_transaction, calls_decoder
 from raftlog.machine.result import MAX_RESULT_BYTES, Kind, Result, check_result_size, refusal
-from raftlog.machine.rollback import rolls_back
 from raftlog.machine.saving.attributes import ClassState, StoredAttribute
 from raftlog.machine.saving.marks import ByKey, marks_of, without_marks
 from raftlog.machine.saving.strategy import SNAPSHOT_METHODS, choose_state, detect_tables
-from raftlog.machine.serialization import MachineRefused, encode_result, split_call
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.tracking.plan import Plan, plan_for
+from raftlog.machine.tracking.rollback import rolls_back
 from raftlog.machine.tracking.state import SLOT, idle_state, tracked_state
-from raftlog.machine.value_encoders import max_result_level
 from raftlog.machine.values.ordered_sets import order_attributes
 from raftlog.machine.values.renames import InvalidRename, RenamedFrom, StoredKeys, renames_in
+from raftlog.machine.values.serialization import MachineRefused, encode_result, split_call
 from raftlog.machine.values.type_tree import UnknownZone, fits_msgspec, is_table, without_table_alias
 from raftlog.machine.values.validation import InvalidValue
+from raftlog.machine.values.value_encoders import max_result_level
 from raftlog.past.contested_names import resolve_contested_names
 from raftlog.past.declared_errors import collide_as_at_level_11, encode_early_error
 from raftlog.past.levels import RELEASE_0_3, RELEASE_0_4
@@ -205,7 +205,8 @@ class Machine(StateMachine):
     """The `module:function` that checks a restore of a state machine which exchanges data with others.
 
     The function gets the state machine's name and the `Past` of every state machine by name. It yields each pair in
-    which the first has received data that the second has not sent yet (`raftlog.archive.reading.consistent_cut`).
+    which the first has received data that the second has not sent yet
+    (`raftlog.recovery.archive.reading.consistent_cut`).
     """
     after_undo: ClassVar[str] = ""
     """`module:function` for a state machine that keeps positions in others. `restore --without` calls it with the

@@ -10,10 +10,10 @@ from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, GroupId, Index
 from raftlog.core.witnesses import Witnesses
 from raftlog.machine.event import BEGINNING, Position
-from raftlog.machine.leader_view import PATIENT_CALLER, QueryCaller
+from raftlog.machine.optional.leader_view import PATIENT_CALLER, QueryCaller
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.routing.sharding import why_wrong_shard
 from raftlog.machine.seal import SEALED
-from raftlog.machine.sharding import why_wrong_shard
 from raftlog.machine.state_machine import GROUPS, MACHINE
 from raftlog.node.applying.queries import ASK_AGAIN, Answer, Answers, LateResult, deliver_answer
 from raftlog.node.calls.batches import Done
@@ -23,9 +23,9 @@ from raftlog.node.calls.watches import Watches, size_of_poll
 from raftlog.node.context import NodeContext
 from raftlog.node.drain import Drain
 from raftlog.node.group_manager import GroupManager
-from raftlog.node.metrics import NodeCounts
 from raftlog.node.remote_view import REPLICA_VIEW, answer_view
 from raftlog.node.replica import NoSuchGroup, Replica, Replicas
+from raftlog.node.reporting.metrics import NodeCounts
 from raftlog.transport.client import watching
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.frames import (

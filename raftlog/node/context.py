@@ -9,16 +9,16 @@ from typing import Protocol, TypeAlias
 from raftlog.core.deployment import Code
 from raftlog.core.ids import Boot, ClusterId, GroupId, Index, Micros, NodeId
 from raftlog.machine.applying.group_state import RestoredState
-from raftlog.node.codes import Codes
-from raftlog.node.digest_budget import DigestBudget
-from raftlog.node.fork import Forker
+from raftlog.machine.state_machine import StateMachine
+from raftlog.node.applying.watch_memory import WatchMemory
+from raftlog.node.background.fork import Forker
+from raftlog.node.background.offload import Offload
 from raftlog.node.hash_seeds import HashSeeds
 from raftlog.node.log_writer import LogWriter
-from raftlog.node.offload import Offload
 from raftlog.node.replay import SnapshotBuilder
+from raftlog.node.reporting.skipped_checks import SkippedChecks
+from raftlog.node.results.digest_budget import DigestBudget
 from raftlog.node.scheduler import Scheduler
-from raftlog.node.skipped_checks import SkippedChecks
-from raftlog.node.watch_memory import WatchMemory
 from raftlog.storage import Wal
 from raftlog.storage.snapshots import SnapshotId
 from raftlog.transport.peer.bulk import Bulk
@@ -46,14 +46,12 @@ class NodeContext(Protocol):
     """Forks the process to work on a frozen view of the state. If None, the state is captured instead."""
     scratch: Path | None
     """The directory where state machines may keep files while their instances live, if there is one."""
-    archived: Callable[[GroupId], Index | None]
-    """Returns the index after which an archive still needs a group's log, or None if no archive does."""
+    log_needed_after: Callable[[GroupId], Index | None]
+    """Returns the index after which an extension still needs a group's log, or None if none does."""
     surroundings: Callable[[type], Mapping[str, str]]
     """Returns the versions of what a state machine class depends on, such as Python and libraries, by name."""
     free_bytes: Callable[[], int | None]
     """Returns the free disk space, or None if that is unknown."""
-    codes: Codes
-    """Identifies classes, and runs earlier code."""
     explains_faults: bool
     """Whether callers get the text and the line of an undeclared exception."""
     has_access_list: bool
@@ -85,16 +83,8 @@ class NodeContext(Protocol):
         """Return the bytes of each replica's tables, and the free disk space that those need."""
         ...
 
-    def count_crossings(self) -> int:
-        """Return how many groups that this node leads hold their commands for a switch of code."""
-        ...
-
-    def has_unserved_group(self) -> bool:
-        """Return whether some replica awaits a state that no node is known to have."""
-        ...
-
-    def awaits_deployment(self, code: Code) -> bool:
-        """Return whether some replica with this code stands by, although it has run its group before."""
+    def identify(self, machine: Callable[[], StateMachine]) -> Code | None:
+        """Return the identity of a class; None if the class may run the entries of any code."""
         ...
 
     def schedule_full_run(self) -> None:
@@ -138,17 +128,14 @@ class GroupContext:
         self.any_leader_changed = node.any_leader_changed
         self.copies = node.copies
         self.restored_states = node.restored_states
-        self.archived = node.archived
+        self.log_needed_after = node.log_needed_after
         self.surroundings = node.surroundings
         self.free_bytes = node.free_bytes
         self.table_needs = node.table_needs
-        self.codes = node.codes
+        self.identify = node.identify
         self.explains_faults = node.explains_faults
         self.has_access_list = node.has_access_list
         self.started_at = node.started_at
-        self.count_crossings = node.count_crossings
-        self.awaits_deployment = node.awaits_deployment
-        self.has_unserved_group = node.has_unserved_group
         self.hash_seeds = node.hash_seeds
         self.digest_budget = node.digest_budget
         self.watch_memory = node.watch_memory

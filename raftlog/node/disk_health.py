@@ -7,9 +7,9 @@ from typing import Protocol
 from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId
 from raftlog.core.raft import Raft
 from raftlog.machine.saving.scratch_space import overflow_bytes
-from raftlog.node.conditions import Condition, Notice, Problem
 from raftlog.node.context import NodeContext
 from raftlog.node.log_writer import FULL_RETRY
+from raftlog.node.reporting.conditions import Condition, Notice, Problem
 from raftlog.node.snapshots.schedule import SnapshotSchedule
 from raftlog.storage import DiskError, NoMoreFiles
 from raftlog.transport.peer.connection_log import OnEvent

@@ -6,7 +6,7 @@ machines, which any node may do, and keeps the log tails of removed groups for a
 
 import asyncio
 import shutil
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import takewhile
@@ -24,17 +24,23 @@ from raftlog.core.versions import OutdatedRelease, Versions
 from raftlog.machine.builtin.groups import FirstMachine, Groups, MachineNotChanged, may_be_removed_name
 from raftlog.machine.call_errors import CallError, CallFailed, call_error
 from raftlog.machine.calls import decode_result, encode_call
-from raftlog.machine.directory import MachineDirectory, NoSuchMachine, ServedMachine, class_names, event_name
 from raftlog.machine.local_failure import LocalFailure
-from raftlog.machine.naming import default_name, why_invalid_name
 from raftlog.machine.result import Refusal, Result
-from raftlog.machine.sharding import why_keys_move
+from raftlog.machine.routing.directory import (
+    MachineDirectory,
+    NoSuchMachine,
+    ServedMachine,
+    class_names,
+    event_name,
+)
+from raftlog.machine.routing.naming import default_name, why_invalid_name
+from raftlog.machine.routing.sharding import why_keys_move
 from raftlog.machine.state_machine import GROUPS, StateMachine
-from raftlog.node.conditions import Condition, Problem
 from raftlog.node.context import NodeContext, group_folder
 from raftlog.node.disk_health import DiskMonitor
 from raftlog.node.log_writer import FULL_RETRY
 from raftlog.node.replica import Replica
+from raftlog.node.reporting.conditions import Condition, Problem
 from raftlog.storage import CompactedLog, DiskError, LogDamaged
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.peer.connection_log import OnEvent
@@ -46,8 +52,6 @@ LoadMachine: TypeAlias = Callable[[ListedGroup], MakeMachine]
 """Loads the class of a listed group, possibly in another thread. Raises ValueError if the class is missing."""
 RemoveEnded: TypeAlias = Callable[[GroupList], None]
 """Deletes data of removed groups. Called in another thread at startup and after list changes; must not raise."""
-AddPlaced: TypeAlias = Callable[..., Awaitable[GroupId]]
-"""`Placer.add`."""
 
 _DECLARED_SECONDS = 0.1
 _RETRY_SECONDS = 5.0
@@ -55,7 +59,7 @@ _RETRY_SECONDS = 5.0
 
 
 class GroupHost(NodeContext, Protocol):
-    """The part of `Node` that `GroupManager` and `Placer` use."""
+    """The part of `Node` that `GroupManager` and the extensions use."""
 
     disk: DiskMonitor
 
@@ -91,10 +95,35 @@ class NewMachine(NamedTuple):
 
 
 class Layout(NamedTuple):
-    """The arguments of `Placer.add` for a declared state machine. 0 selects the default."""
+    """The numbers with which a declared state machine is added. 0 selects the default."""
 
     shards: int
     replicas: int
+
+
+class DeclaredMachines(NamedTuple):
+    """The state machines that a node was started with, and how it gets the classes of others."""
+
+    load: LoadMachine = load_nothing
+    remove_ended: RemoveEnded | None = None
+    first_name: str = ""
+    """The name of group 0's state machine until the group list has one; if empty, derived from the class."""
+    further: Mapping[str, type[StateMachine]] = {}
+    """Further state machines by name. Each is added unless the cluster has or had one of that name."""
+    layouts: Mapping[str, Layout] = {}
+    """The shards and replicas of the further state machines that are not added to all nodes."""
+
+
+class AddsPlaced(Protocol):
+    """Adds groups that live on only some nodes. Both methods raise the errors of `GroupManager.add`."""
+
+    async def add(
+        self, name: str, spec: str, machine: type[StateMachine], *, shards: int = 0, replicas: int = 0
+    ) -> GroupId: ...
+
+    async def attach(
+        self, name: str, spec: str, machine: type[StateMachine], count: int, /, *, replicas: int = 0
+    ) -> GroupId: ...
 
 
 class GroupManager:
@@ -111,30 +140,20 @@ class GroupManager:
         self,
         node: GroupHost,
         replicas: Mapping[GroupId, Replica],
-        load: LoadMachine,
-        first_name: str,
-        declared: Mapping[str, type[StateMachine]],
+        declared: DeclaredMachines,
         on_event: OnEvent,
-        remove_ended: RemoveEnded | None = None,
-        layouts: Mapping[str, Layout] = {},
     ) -> None:
-        """Create the manager.
-
-        Args:
-            first_name: the name of group 0's state machine until the list has one; if empty, derived from the class.
-            declared: additional state machines by name. Each is added unless the cluster has or had one of that
-                name.
-            layouts: the shards and replicas of the declared state machines that are not added to all nodes.
-        """
-        self._declared = declared
-        self._layouts = layouts
+        self._declared = declared.further
+        self._layouts = declared.layouts
+        self.placer: AddsPlaced | None = None
+        """Adds the state machines that do not live on all nodes, if an extension offers that."""
         self._rejections: list[str] = []
         self._node = node
         self._replicas = replicas
         self._meta_replica = replicas[META_GROUP]
-        self._load = load
-        self._remove_ended = remove_ended
-        self._first_name = first_name or default_name(self._meta_replica.applier.class_versions.name)
+        self._load = declared.load
+        self._remove_ended = declared.remove_ended
+        self._first_name = declared.first_name or default_name(self._meta_replica.applier.class_versions.name)
         self._on_event = on_event
         self._changed = asyncio.Event()
         self._problems: dict[GroupId, str] = {}
@@ -284,6 +303,14 @@ class GroupManager:
         (result,) = await self._add([NewMachine(name, spec, machine)])
         return GroupId(decode_result(Groups.add, result))
 
+    def require_placer(self) -> AddsPlaced:
+        """Return `placer`, or raise MachineNotChanged."""
+        if self.placer is None:
+            raise MachineNotChanged(
+                "this node keeps every state machine on all nodes: omit shards and replicas"
+            )
+        return self.placer
+
     async def _add(self, machines: Sequence[NewMachine]) -> Sequence[Result]:
         """Add state machines in order, as one batch, and return the results of `Groups.add`."""
         memberships = await self.initial_memberships(machines)
@@ -376,9 +403,9 @@ class GroupManager:
         known = {*self.listed.removed_names, *(group.machine_name for group in self.listed.groups)}
         return [name for name in self._declared if name not in known]
 
-    async def add_declared(self, add_placed: AddPlaced) -> None:
+    async def add_declared(self) -> None:
         """Add the declared state machines that the cluster has never had, in order, as soon as possible."""
-        while self._declared and not await self._add_awaited(add_placed):  # noqa: ASYNC110 - no event tells of a leader
+        while self._declared and not await self._add_awaited():  # noqa: ASYNC110 - no event tells of a leader
             await asyncio.sleep(_DECLARED_SECONDS)
         for name in self._declared:
             if name in self.listed.removed_names and not self.listed.groups_of(name):
@@ -387,7 +414,7 @@ class GroupManager:
         self._declared = {}
         self._meta_replica.context.schedule_full_run()
 
-    async def _add_awaited(self, add_placed: AddPlaced) -> bool:
+    async def _add_awaited(self) -> bool:
         """Try once to add the awaited state machines. Return False if another attempt is needed."""
         if self.awaited and not await self.catch_up():
             return False
@@ -400,7 +427,7 @@ class GroupManager:
                 for result in await self._add(unplaced):
                     decode_result(Groups.add, result)
             else:
-                await add_placed(*machines[0], **self._layouts[names[0]]._asdict())
+                await self.require_placer().add(*machines[0], **self._layouts[names[0]]._asdict())
         except CallError:
             return False
         except MachineNotChanged as refused:

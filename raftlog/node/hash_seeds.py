@@ -7,7 +7,7 @@ from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.membership import Membership
 from raftlog.core.versions import LOGS_SECRETS
 from raftlog.machine.applying.applier import Applier
-from raftlog.node.conditions import Condition, Notice
+from raftlog.node.reporting.conditions import Condition, Notice
 
 AWAITS_RESTART: Final = "it waits for its turn to restart with the cluster's hash seed"
 

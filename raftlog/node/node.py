@@ -6,10 +6,9 @@ that runs the replicas. `ClientRequests`, `HealthMonitor` and `Drain` supply its
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
-from pathlib import Path
 from random import Random
 from types import TracebackType
 from typing import Self, TypeVar
@@ -25,41 +24,41 @@ from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.applying.machine_thread import INTERRUPT_SECONDS, Watchdog
+from raftlog.node.applying.watch_memory import WatchMemory
+from raftlog.node.background.offload import ThreadOffload
 from raftlog.node.client_requests import ClientRequests
 from raftlog.node.coalesced_heartbeats import HeartbeatCoalescer
-from raftlog.node.codes import Codes, NoCodes
-from raftlog.node.conditions import impairments
 from raftlog.node.context import GroupContext, Tasks
-from raftlog.node.digest_budget import DigestBudget
 from raftlog.node.disk_health import DiskMonitor
 from raftlog.node.drain import Drain
-from raftlog.node.fork import Forker
-from raftlog.node.group_manager import EndedLogs, GroupManager, Layout, LoadMachine, RemoveEnded, load_nothing
+from raftlog.node.extension import Extension, log_needed_after
+from raftlog.node.group_manager import (
+    DeclaredMachines,
+    EndedLogs,
+    GroupManager,
+    load_nothing,
+)
 from raftlog.node.hash_seeds import HashSeeds
+from raftlog.node.health.node_health import HealthMonitor
+from raftlog.node.health.report import NodeReport
 from raftlog.node.limits import NodeLimits
 from raftlog.node.log_writer import LogWriter
 from raftlog.node.membership.leadership_transfer import TransferFailed, TransferOutcome
 from raftlog.node.membership.removal import MembershipWatch
-from raftlog.node.metrics import NodeCounts, NodeMeasures
-from raftlog.node.node_health import HealthMonitor
-from raftlog.node.offload import Offload, ThreadOffload
+from raftlog.node.membership_sync import MembershipFollower
 from raftlog.node.peers import Peers
-from raftlog.node.placement.archive_hold import ArchiveNeeds
-from raftlog.node.placement.follower import PlacementFollower
-from raftlog.node.placement.placer import Placer
-from raftlog.node.replay import SnapshotBuilder
 from raftlog.node.replica import Replica, Replicas
-from raftlog.node.report import NodeReport
+from raftlog.node.reporting.conditions import impairments
+from raftlog.node.reporting.metrics import NodeCounts, NodeMeasures
+from raftlog.node.reporting.skipped_checks import SkippedChecks
+from raftlog.node.results.digest_budget import DigestBudget
 from raftlog.node.scheduler import Scheduler
-from raftlog.node.skipped_checks import SkippedChecks
+from raftlog.node.setup import Callbacks, Disclosure, Host
 from raftlog.node.snapshots.retention import Retention
 from raftlog.node.snapshots.schedule import SnapshotAttempts
 from raftlog.node.snapshots.transfer import SnapshotSource
-from raftlog.node.splitting.driver import SplitDriver
-from raftlog.node.splitting.follower import SplitFollower
 from raftlog.node.state.apply_queue import APPLY_SLICE
 from raftlog.node.state.standing import Standing
-from raftlog.node.watch_memory import WatchMemory
 from raftlog.storage import DirectoryIdentity, Wal
 from raftlog.storage.directory.new_addresses import NewAddresses
 from raftlog.storage.directory.skipped_commands import Skipped, by_group
@@ -71,7 +70,7 @@ from raftlog.transport.peer.port import Frame, Transport
 from raftlog.util.clock import Clock
 from raftlog.util.event_loop import future_of_callback
 from raftlog.util.failpoints import INERT, FailpointError, Failpoints
-from raftlog.util.private_files import FOLDER_MODE
+from raftlog.util.files.private_files import FOLDER_MODE
 
 T = TypeVar("T")
 Decide = Callable[[Raft, Micros], T]
@@ -125,36 +124,19 @@ class Node:
         bulk: Bulk | None = None,
         clock: Clock,
         machines: Mapping[GroupId, Callable[[], StateMachine]],
+        declared: DeclaredMachines = DeclaredMachines(),  # noqa: B008 - immutable
         settings: Settings | None = None,
         limits: NodeLimits | None = None,
         retention: Retention | None = None,
-        offload: Offload | None = None,
-        snapshot_builder: SnapshotBuilder | None = None,
-        copies: Forker | None = None,
-        scratch: Path | None = None,
+        host: Host = Host(),  # noqa: B008
         on_event: OnEvent = lambda text, fields: None,
-        on_health: Callable[[bool], None] = lambda serving: None,
-        on_ready: Callable[[bool], None] = lambda ready: None,
-        on_joined: Callable[[], None] = lambda: None,
+        callbacks: Callbacks = Callbacks(),  # noqa: B008
+        disclosure: Disclosure = Disclosure(),  # noqa: B008
         failpoints: Failpoints = INERT,
         new_addresses: NewAddresses | None = None,
         level: int = LEVEL,
         skipped: Skipped = (),
-        archived: Callable[[GroupId], Index | None] = lambda group: None,
-        load_machine: LoadMachine = load_nothing,
-        remove_ended: RemoveEnded | None = None,
-        first_name: str = "",
-        declared: Mapping[str, type[StateMachine]] | None = None,
-        layouts: Mapping[str, Layout] = {},
-        zone: str = "",
-        free_bytes: Callable[[], int | None] = lambda: None,
-        surroundings: Callable[[type], Mapping[str, str]] = lambda machine: {},
-        unchecked: Iterable[GroupId] = (),
-        skipped_checks: SkippedChecks | None = None,
-        codes: Codes | None = None,
-        explains_faults: bool = False,
-        has_access_list: bool = False,
-        hash_seeds: HashSeeds | None = None,
+        extensions: Sequence[Extension] = (),
     ) -> None:
         """Prepare the node; `async with` starts it.
 
@@ -166,44 +148,20 @@ class Node:
             bulk: carries snapshots; without it, no snapshots are exchanged with other nodes.
             clock: the source of time and entropy.
             machines: state machine factories, usually classes, for group 0 and for groups that are in no group list.
+            declared: the further state machines, and how to load the class of a listed group.
             settings: the Raft settings.
             limits: the memory limits.
             retention: when snapshots are taken, and which entries are kept.
-            offload: runs slow work off the event loop.
-            snapshot_builder: builds snapshots in another process. Without it, and for state machines that cannot be
-                imported, this process captures the state, which blocks the event loop.
-            copies: forks this process to compute state digests. Without it, an in-memory state is captured instead,
-                which blocks the event loop.
-            scratch: an empty directory for state machines that keep their state in files.
+            host: threads, processes and files.
             on_event: called with the text and the fields of each log line.
-            on_health: called when the node starts or stops serving.
-            on_ready: called when the node starts or stops carrying its share; see `why_not_ready`.
-            on_joined: called once a joining node has become a member, so that the caller can record this.
+            callbacks: called when the node's health or membership changes.
+            disclosure: what callers may learn of a failure.
             failpoints: injects faults in tests.
             new_addresses: the addresses of members that have moved from the addresses in the log.
             level: the feature level; only tests set it, to act as another release.
             skipped: the commands that operators have excluded from the logs, by group; a sequence applies to group
                 0.
-            archived: returns the index after which an archive still needs a group's log, or None.
-            load_machine: loads the state machine class of a group in the cluster's group list.
-            remove_ended: deletes the program's own data about groups that were removed from the group list.
-            first_name: the name of group 0's state machine, unless the group list has one; by default derived from
-                the class.
-            declared: additional state machines by name. Each is added unless the cluster has or had one of that
-                name.
-            layouts: the shards and replicas with which some of the `declared` state machines are added.
-            zone: the failure domain over which placed replicas are spread; by default the host of the peer address.
-            free_bytes: returns the free disk space, or None if that is unknown. Must not block.
-            surroundings: returns the versions of what a state machine class depends on, by name. If a replay differs
-                from what was acknowledged, the node names those that have changed.
-            unchecked: the groups whose changed class has yet to pass a check. Until `mark_checked` is called for such
-                a group, the node is not serving, and keeps the group at its command version.
-            skipped_checks: collects the checks that could not run, if the caller has checks of its own.
-            codes: identifies classes, and runs earlier code. Without it the log names no code, and a changed class
-                replays old commands.
-            explains_faults: callers get the text and the line of an undeclared exception.
-            has_access_list: callers get no text that may quote stored data, not even with `explains_faults`.
-            hash_seeds: the hash seed of this process. Without it, the node neither offers nor obeys a seed.
+            extensions: the add-ons' hooks.
 
         Raises:
             ValueError: the node belongs to no cluster, or the log has a group without a state machine.
@@ -211,7 +169,7 @@ class Node:
         """
         if identity.cluster is None:
             raise ValueError(f"node {identity.node:016x} waits to be initialised: there is no log to run yet")
-        unlisted = (META_GROUP,) if load_machine is not load_nothing or wal.listed.changes else wal.groups()
+        unlisted = (META_GROUP,) if declared.load is not load_nothing or wal.listed.changes else wal.groups()
         if missing := [group for group in unlisted if group not in machines]:
             raise ValueError(f"no state machine was given for the groups {missing} of this log")
         # The ports and settings that all groups share.
@@ -223,19 +181,18 @@ class Node:
         self.limits = limits or NodeLimits()
         self.settings = settings or Settings()
         self.bulk = bulk or NoBulk()
-        self.offload = offload or ThreadOffload()
-        self.snapshot_builder = snapshot_builder
-        self.copies = copies
-        self.scratch = scratch
-        self.free_bytes = free_bytes
-        archive_needs = ArchiveNeeds(archived, wal, (retention or Retention()).most_bytes)
-        self.archived: Callable[[GroupId], Index | None] = archive_needs.needed_after
-        self.surroundings = surroundings
-        self.codes: Codes = codes or NoCodes()
-        self.explains_faults = explains_faults and not has_access_list
-        self.has_access_list = has_access_list
+        self.offload = host.offload or ThreadOffload()
+        self.snapshot_builder = host.snapshot_builder
+        self.copies = host.copies
+        self.scratch = host.scratch
+        self.free_bytes = host.free_bytes
+        self.surroundings = host.surroundings
+        self.extensions = extensions
+        self.log_needed_after: Callable[[GroupId], Index | None] = partial(log_needed_after, extensions)
+        self.explains_faults = disclosure.explains_faults and not disclosure.has_access_list
+        self.has_access_list = disclosure.has_access_list
         self.started_at = clock.wall()
-        self.skipped_checks = skipped_checks or SkippedChecks(on_event)
+        self.skipped_checks = host.skipped_checks or SkippedChecks(on_event)
         self.watch_memory = WatchMemory(clock.monotonic)
         self.digest_budget = DigestBudget(clock.monotonic())
         self.restored_states: dict[tuple[SnapshotId, object], RestoredState] = {}
@@ -250,8 +207,8 @@ class Node:
         self.counts = NodeCounts()
         self._id = identity.node
         self._cluster_id = identity.cluster
-        self._transport = transport
-        self._on_event = on_event
+        self.transport = transport
+        self.on_event = on_event
         self.scheduler = Scheduler(clock.monotonic, FULL_RUN_HEARTBEATS * self.settings.heartbeat)
         self.snapshot_slots = asyncio.Semaphore(_MAX_CONCURRENT_SNAPSHOTS)
         self.any_leader_changed = asyncio.Event()
@@ -260,91 +217,79 @@ class Node:
         self._started = False
         self._members: object = None
         """The cluster's membership at the time when the other groups were last scheduled to follow it."""
-        self._on_joined = on_joined
+        self._on_joined = callbacks.on_joined
         self.on_group_opened: Callable[[GroupId], object] = lambda group: None
         """Called for each replica that starts after the node."""
         self.is_exiting = False
         """Whether the node has begun to close its log, its threads and its connections."""
-        self._unchecked = set(unchecked)
+        self.unchecked = set[GroupId]()
+        """The groups whose class an extension is still checking. The node does not serve meanwhile."""
         self._tasks = asyncio.TaskGroup()
         self._background_tasks: Tasks = {}
         # Open the groups that the caller gave state machines for, then those in the cluster's group list.
-        self._replicas = Replicas()
-        self.hash_seeds = hash_seeds or HashSeeds()
-        self.hash_seeds.replicas = self._replicas
+        self.replicas = Replicas()
+        self.hash_seeds = host.hash_seeds or HashSeeds()
+        self.hash_seeds.replicas = self.replicas
         wal.yield_space(self._why_tables_need_space)
-        self._drain = Drain(self, self._replicas, self.transfer, on_event)
-        self._followers: dict[GroupId, PlacementFollower] = {}
+        self._drain = Drain(self, self.replicas, self.transfer, on_event)
+        self.followers: dict[GroupId, MembershipFollower] = {}
+        """For each group except group 0, what changes the group's members. An extension may replace it."""
         self._shards: dict[GroupId, tuple[int, int]] = {}
         """For each replica of a shard: its number, and the number of all shards."""
         self.reflected_before_move: dict[GroupId, Index] = {}
         """The highest index that a deleted replica's results reflect. Such results may still wait to be sent."""
+        for extension in extensions:
+            extension.on_create(self)
         for group in wal.groups():
             if group in machines:
                 self.open_group(group, machines[group])
-        self.machines = GroupManager(
-            self, self._replicas, load_machine, first_name, declared or {}, on_event, remove_ended, layouts
-        )
+        self.machines = GroupManager(self, self.replicas, declared, on_event)
         self.machines.open_known()
         # The node-wide components, which need the replica of group 0 to exist.
-        self._heartbeats = HeartbeatCoalescer(self, self._replicas, self.settings)
+        self._heartbeats = HeartbeatCoalescer(self, self.replicas, self.settings)
         self.snapshot_source = SnapshotSource(
             wal.snapshots,
             self.newest_snapshot,
             self.events,
             clock,
-            lambda manifest, number: self._replicas[manifest.group].state.check_file(manifest, number),
+            lambda manifest, number: self.replicas[manifest.group].state.check_file(manifest, number),
         )
-        self._split_follower = SplitFollower(self, self.machines, self._replicas, free_bytes, self._announce)
-        self.placer = Placer(
-            self,
-            self.machines,
-            self._replicas,
-            self._followers,
-            transport=transport,
-            archives=archive_needs,
-            zone=zone,
-            free_bytes=free_bytes,
-            parent_reports=self._split_follower.reports,
-            on_event=on_event,
-        )
-        self.splits = SplitDriver(self, self.machines, self.placer, self._replicas[META_GROUP].raft, on_event)
         self.peers = Peers(
             self,
             transport,
-            self._replicas,
+            self.replicas,
             self._heartbeats,
             settings=self.settings,
             limit=self.limits.inbox,
             new_addresses=lambda: self.new_addresses,
             draining=lambda: self._drain.has_begun,
             on_group_list=self._on_group_list,
-            on_report=self.placer.receive,
+            on_other_frame=self._on_frame,
             on_event=on_event,
         )
-        self.disk = DiskMonitor(self, self._replicas, on_event)
+        self.disk = DiskMonitor(self, self.replicas, on_event)
         self.membership_watch = MembershipWatch(
             identity.node,
             identity.cluster,
-            self._replicas[META_GROUP].raft,
+            self.replicas[META_GROUP].raft,
             self.settings,
             joining=identity.joining,
         )
         self.health = HealthMonitor(
             self,
-            self._replicas,
+            self.replicas,
             self.machines,
             self.disk,
             self.membership_watch,
             self._drain,
-            unchecked=self._unchecked,
+            unchecked=self.unchecked,
             is_new=identity.is_new,
-            on_health=on_health,
-            on_ready=on_ready,
+            on_health=callbacks.on_health,
+            on_ready=callbacks.on_ready,
         )
         self.report = NodeReport(
             self,
-            self._replicas,
+            self.replicas,
             self.machines,
             self.counts,
             reporters=(self.membership_watch, self.peers, self.disk, self.machines, self.hash_seeds),
@@ -356,7 +301,7 @@ class Node:
             self.health.why_not_ready,
             self.health.uncounted_replicas,
         )
-        requests = ClientRequests(self, self._replicas, self._shards, self.machines, self._drain, self.counts)
+        requests = ClientRequests(self, self.replicas, self._shards, self.machines, self._drain, self.counts)
         self.stamp = requests.stamp
         self.check_queries = requests.check_queries
         self.rejections = requests.rejections
@@ -384,17 +329,19 @@ class Node:
     async def __aenter__(self) -> Self:
         await self.wal.results.begin_run()
         await self._tasks.__aenter__()
-        self._transport.bind(self.peers)
+        for extension in self.extensions:
+            extension.on_start()
+        self.transport.bind(self.peers)
         self.bulk.serve(self.snapshot_source)
         self._started = True
         self._hold_level()
-        for replica in self._replicas.values():
+        for replica in self.replicas.values():
             replica.start()
         self._writer_task = self._tasks.create_task(self.writer.run(), name="writer")
         self._main_task = self._tasks.create_task(self._run(), name="pump")
         self.start_background(self.wal.results.run(self.wal.oldest_state))
         self.start_background(self.machines.follow())
-        self.start_background(self.machines.add_declared(self.placer.add))
+        self.start_background(self.machines.add_declared())
         return self
 
     async def __aexit__(
@@ -405,8 +352,8 @@ class Node:
             try:
                 # Stop the input from the network first, then answer the callers that still wait.
                 await self.bulk.close()
-                await self._transport.close()
-                for replica in self._replicas.values():
+                await self.transport.close()
+                for replica in self.replicas.values():
                     if error is None:
                         replica.state.record_final_state()
                     replica.close()
@@ -416,7 +363,7 @@ class Node:
                 self._main_task.cancel()
                 self.writer.close()
                 await self._tasks.__aexit__(kind, error, trace)
-            for replica in self._replicas.values():  # an interrupted command may still write scratch files
+            for replica in self.replicas.values():  # an interrupted command may still write scratch files
                 await replica.apply_queue.wait_until_idle(INTERRUPT_SECONDS)
             if self.failpoints.armed:
                 await self.failpoints.hit("node.before_log_close", FailpointError)
@@ -437,7 +384,7 @@ class Node:
         context = GroupContext(self, group)
         if context.scratch is not None:
             context.scratch.mkdir(mode=FOLDER_MODE, exist_ok=True)
-        replica = self._replicas[group] = Replica(
+        replica = self.replicas[group] = Replica(
             context,
             node=self._id,
             group=group,
@@ -447,10 +394,9 @@ class Node:
             limits=self.limits,
             retention=self._retention,
             random=Random(self.clock.entropy()),
-            on_event=self._on_event if group == META_GROUP else partial(self._on_event_of, group),
+            on_event=self.on_event if group == META_GROUP else partial(self._on_event_of, group),
             skipped=self._skipped.get(group, ()),
         )
-        replica.deployer.set_unchecked(group in self._unchecked)
         listed = self.wal.listed.find(group)
         self.ended_logs.note_opened(
             group, "" if listed is None else listed.name, self.wal.recovered(group).last
@@ -458,9 +404,9 @@ class Node:
         if listed is not None and listed.shards:
             self._shards[group] = listed.shard, listed.shards
         if listed is not None:
-            self._followers[group] = PlacementFollower(
-                replica, self._replicas[META_GROUP], self.machines.refresh_list, self._transport
-            )
+            self.followers[group] = MembershipFollower(replica, self.replicas[META_GROUP])
+        for extension in self.extensions:
+            extension.on_replica_opened(replica)
         if self._started:
             self._hold_level()
             replica.start()
@@ -468,9 +414,11 @@ class Node:
 
     async def close_group(self, group: GroupId) -> None:
         """Stop a replica. If its whole group was removed, keep the tail of its log for archivers."""
-        self._followers.pop(group, None)
+        self.followers.pop(group, None)
         self._shards.pop(group, None)
-        replica = self._replicas.pop(group)
+        replica = self.replicas.pop(group)
+        for extension in self.extensions:
+            extension.on_replica_closed(group)
         if not self.machines.listed.was_removed(group):
             reflected = replica.reflected_at(replica.apply_queue.position)
             self.reflected_before_move[group] = max(reflected, self.reflected_before_move.get(group, 0))
@@ -478,24 +426,27 @@ class Node:
             self.skipped_checks.clear_group(group)
             return
         # Each group has its own log time, and a gap that ends here must cover the group's last entry.
-        log_time = max(replica.applier.log_time, self._replicas[META_GROUP].applier.log_time)
+        log_time = max(replica.applier.log_time, self.replicas[META_GROUP].applier.log_time)
         ended_at = max(self.clock.wall(), log_time)
         await replica.end()
-        await self.ended_logs.keep(replica, self.archived(group), ended_at)
+        await self.ended_logs.keep(replica, self.log_needed_after(group), ended_at)
 
-    def mark_checked(self, group: GroupId) -> None:
-        """Record that the changed class of an `unchecked` group has passed its check, or that the group is gone."""
-        self._unchecked.discard(group)
-        if (replica := self._replicas.get(group)) is not None:
-            replica.deployer.set_unchecked(False)
-            self.scheduler.schedule_full(group)
-        self.scheduler.schedule_full(META_GROUP)
+    def extension[E: Extension](self, kind: type[E]) -> E:
+        """Return the node's extension of a class. Raises ValueError if that add-on is not loaded."""
+        [found] = (each for each in self.extensions if isinstance(each, kind))
+        return found
 
-    def _announce(self) -> None:
-        self.placer.announce()
+    def identify(self, machine: Callable[[], StateMachine]) -> Code | None:
+        """Return the identity of a class; None if the class may run the entries of any code."""
+        codes = (extension.identify(machine) for extension in self.extensions)
+        return next((code for code in codes if code is not None), None)
+
+    def _on_frame(self, peer: NodeId, frame: Frame) -> None:
+        for extension in self.extensions:
+            extension.on_frame(peer, frame)
 
     def _on_event_of(self, group: GroupId, text: str, fields: Mapping[str, object]) -> None:
-        self._on_event(text, {"group": group, **fields})
+        self.on_event(text, {"group": group, **fields})
 
     def _on_group_list(self, listed: GroupList) -> None:
         if not self.membership_watch.joining:  # a joining node votes nowhere, and gets the list by the log
@@ -504,16 +455,16 @@ class Node:
     @property
     def runs_state_machine_code(self) -> bool:
         """Whether a command or query of any group is running concurrently with the event loop."""
-        return any(replica.apply_queue.running for replica in self._replicas.values())
+        return any(replica.apply_queue.running for replica in self.replicas.values())
 
     def report_long_calls(self) -> AbstractContextManager[object]:
         """Return a context manager that runs a watchdog thread, which logs slow commands and queries."""
         return Watchdog(
-            lambda: [replica.applier for replica in list(self._replicas.values())], self._log_long_call
+            lambda: [replica.applier for replica in list(self.replicas.values())], self._log_long_call
         )
 
     def _log_long_call(self, description: str, seconds: float) -> None:
-        self._on_event(
+        self.on_event(
             f"{description} has been running for {seconds:g} s, and all calls of its state machine wait for "
             "it",
             {},
@@ -524,7 +475,7 @@ class Node:
     def request(self, group: GroupId, decide: Decide[T]) -> asyncio.Future[T]:
         """Run an operator request against a group's Raft core, and return a completed future with the response."""
         answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        raft = self._replicas[group].raft
+        raft = self.replicas[group].raft
         with self._core_input():
             answer.set_result(decide(raft, self.clock.monotonic()))
         self.scheduler.schedule_full(group)
@@ -535,14 +486,14 @@ class Node:
 
         If the snapshot `is_copied`, also request the export that `snapshot_to_copy` may need.
         """
-        schedule, newest = self._replicas[group].snapshot_schedule, self.newest_or_export(group)
+        schedule, newest = self.replicas[group].snapshot_schedule, self.newest_or_export(group)
         if newest is not None and newest.meta.last.index >= covers:
             if is_copied and (
                 (copy := self.snapshot_to_copy(group)) is None or copy.meta.last.index < covers
             ):
                 schedule.row_exports.request_copy(newest)
         elif not schedule.progress.writing:
-            if not self._replicas[group].state.may.compact:
+            if not self.replicas[group].state.may.compact:
                 schedule.request_export()
             else:
                 schedule.request()
@@ -553,7 +504,7 @@ class Node:
         """Transfer the group's leadership to `target`, or to the best voter if None, and return the outcome."""
         if self._drain.has_begun:
             return TransferFailed("this node is shutting down")
-        request_transfer, now = self._replicas[group].transfer.request, self.clock.monotonic()
+        request_transfer, now = self.replicas[group].transfer.request, self.clock.monotonic()
         with self._core_input():
             answer: asyncio.Future[TransferOutcome] = future_of_callback(
                 lambda done: request_transfer(target, done, now)
@@ -583,84 +534,84 @@ class Node:
 
     def serves(self, group: GroupId) -> bool:
         """Return whether this node runs a replica of the group."""
-        return group in self._replicas
+        return group in self.replicas
 
     def stands_by(self, group: GroupId) -> bool:
         """Return whether this node stores a group whose code it does not run, so that other nodes must serve it."""
-        return group in self._replicas and not self._replicas[group].state.may.take_calls
+        return group in self.replicas and not self.replicas[group].state.may.take_calls
 
     def leader(self, group: GroupId) -> str:
         """Return the client address of the group's leader, or "" if the leader is this node or unknown."""
-        return self._replicas[group].leader_address or ""
+        return self.replicas[group].leader_address or ""
 
     def leader_id(self, group: GroupId) -> NodeId | None:
         """Return the id of the group's leader, which may be this node, or None if no leader is known."""
-        return self._replicas[group].raft.leader
+        return self.replicas[group].raft.leader
 
     def term(self, group: GroupId) -> Term:
         """Return the group's current term, as far as this node knows."""
-        return self._replicas[group].raft.state.term
+        return self.replicas[group].raft.state.term
 
     def member_ids(self, group: GroupId) -> tuple[NodeId, ...]:
         """Return the node ids of the group's members."""
-        return tuple(member.id for member in self._replicas[group].membership.members)
+        return tuple(member.id for member in self.replicas[group].membership.members)
 
     def members(self, group: GroupId) -> tuple[str, ...]:
         """Return the client addresses of the group's members."""
-        return self._replicas[group].client_addresses
+        return self.replicas[group].client_addresses
 
     def applied(self, group: GroupId) -> Index:
         """Return the index of the group's last entry that this node has applied."""
-        return self._replicas[group].applied
+        return self.replicas[group].applied
 
     async def wait_for_change(self, group: GroupId) -> None:
         """Wait until the group applies an entry, gets or loses a leader, or is closed."""
-        await self._replicas[group].wait_for_change()
+        await self.replicas[group].wait_for_change()
 
     def led_term(self, group: GroupId) -> Term | None:
         """Return the term in which this node leads the group, or None if it does not lead or is stopping."""
-        replica = self._replicas.get(group)
+        replica = self.replicas.get(group)
         leads = replica is not None and replica.raft.leads and not self._drain.has_begun
         return self.term(group) if leads else None
 
     async def wait_for_leader_change(self, group: GroupId) -> None:
         """Wait until `led_term` may have changed."""
-        await self._replicas[group].wait_for_leader_change()
+        await self.replicas[group].wait_for_leader_change()
 
     def restored_at(self, group: GroupId) -> Index:
         """Return the last index of the backup that the group was restored from, or 0 if it was not restored."""
-        return max(self._replicas[group].membership.restored_at, 0)
+        return max(self.replicas[group].membership.restored_at, 0)
 
     def replays_to(self, group: GroupId) -> Index | None:
         """Return the index that the group must apply before it serves, or None once that index is applied."""
-        return self._replicas[group].replays_to
+        return self.replicas[group].replays_to
 
     def log_time(self, group: GroupId) -> Micros | None:
         """Return the log time that a command proposed now would get, or None unless this node leads the group."""
-        return self._replicas[group].raft.role.log_time
+        return self.replicas[group].raft.role.log_time
 
     # -- status for subscribers (see raftlog.server.services.subscriptions)
 
     def events(self, group: GroupId) -> EventStream | None:
         """Return the group's event stream, or None if its state machine emits no events."""
-        return self._replicas[group].apply_queue.events
+        return self.replicas[group].apply_queue.events
 
     def serves_events(self, group: GroupId) -> bool:
         """Return whether this node has a replica of the group whose events can be trusted."""
-        return group in self._replicas and self._replicas[group].state.may.serve_events
+        return group in self.replicas and self.replicas[group].state.may.serve_events
 
     @property
     def why_hidden(self) -> str:
         """Why the first fenced or disputed replica is hidden from clients, or ""."""
-        return next(filter(None, (replica.state.why_hidden for replica in self._replicas.values())), "")
+        return next(filter(None, (replica.state.why_hidden for replica in self.replicas.values())), "")
 
     def is_fenced_or_gone(self, group: GroupId) -> bool:
         """Return whether this node's replica of the group is fenced or no longer exists."""
-        return group not in self._replicas or not self._replicas[group].state.may.share
+        return group not in self.replicas or not self.replicas[group].state.may.share
 
     def is_group_serving(self, group: GroupId) -> bool:
         """Return whether this node's replica of the group has caught up and knows a leader."""
-        return self._replicas[group].serving
+        return self.replicas[group].serving
 
     @property
     def knows_all_machines(self) -> bool:
@@ -682,15 +633,15 @@ class Node:
     @property
     def has_halted_replica(self) -> bool:
         """Whether the replay of some group differs from what was acknowledged."""
-        return any(Standing.HALTED in replica.state.standings for replica in self._replicas.values())
+        return any(Standing.HALTED in replica.state.standings for replica in self.replicas.values())
 
     def groups(self) -> tuple[GroupId, ...]:
         """Return the sorted ids of the groups that this node runs."""
-        return tuple(sorted(self._replicas))
+        return tuple(sorted(self.replicas))
 
     def status(self, group: GroupId = META_GROUP) -> Status:
         """Return the Raft status of a group, which has everything that an external checker needs."""
-        return self._replicas[group].status()
+        return self.replicas[group].status()
 
     @property
     def impairments(self) -> tuple[str, ...]:
@@ -703,17 +654,17 @@ class Node:
 
     def replica(self, group: GroupId) -> Replica:
         """Return this node's replica of the group, or raise `NoSuchGroup`."""
-        return self._replicas[group]
+        return self.replicas[group]
 
     def newest_snapshot(self, group: GroupId) -> Manifest | None:
         """Return the group's newest durable snapshot, or None if there is none or the replica is fenced."""
-        replica = self._replicas.get(group)
+        replica = self.replicas.get(group)
         trusted = replica is not None and replica.state.may.share
         return self.wal.snapshots.newest(group) if trusted else None
 
     def newest_or_export(self, group: GroupId) -> Manifest | None:
         """Return `newest_snapshot`, or an export while that cannot advance."""
-        if (export := self._newest_export(group)) is not None and not self._replicas[group].state.may.compact:
+        if (export := self._newest_export(group)) is not None and not self.replicas[group].state.may.compact:
             return export
         return self.newest_snapshot(group)
 
@@ -721,7 +672,7 @@ class Node:
         """Return the snapshot for backups and archives: `newest_or_export`, unless that has the files of tables."""
         if (newest := self.newest_or_export(group)) is None:
             return None
-        return self._replicas[group].snapshot_schedule.row_exports.copy_of(newest) or self._newest_export(
+        return self.replicas[group].snapshot_schedule.row_exports.copy_of(newest) or self._newest_export(
             group
         )
 
@@ -733,37 +684,25 @@ class Node:
 
     def table_needs(self) -> list[tuple[int, int]]:
         """Return the bytes of each replica's tables, and the free disk space that those need."""
-        spaces = (replica.deployer.table_space for replica in self._replicas.values())
+        spaces = (replica.table_space for replica in self.replicas.values())
         return [(space.size, space.needed_bytes) for space in spaces]
 
     def _why_tables_need_space(self) -> str:
         """Return why the log must not allocate a segment, or "". Tables need space to catch up, and to free more."""
-        if any(replica.deployer.table_space.is_starved for replica in self._replicas.values()):
+        if any(replica.table_space.is_starved for replica in self.replicas.values()):
             return "the remaining space is needed to apply the log: free some; nothing is lost"
         return ""
 
-    def count_crossings(self) -> int:
-        """Return how many groups that this node leads hold their commands for a switch of code."""
-        return sum(replica.raft.state.constraints.holds_log for replica in self._replicas.values())
-
-    def has_unserved_group(self) -> bool:
-        """Return whether some replica awaits a state that no node is known to have."""
-        return any(replica.deployer.is_unserved for replica in self._replicas.values())
-
-    def awaits_deployment(self, code: Code) -> bool:
-        """Return whether some replica with this code stands by, although it has run its group before."""
-        return any(replica.deployer.stands_by_for_deployment(code) for replica in self._replicas.values())
-
     def schedule_full_run(self) -> None:
         """Schedule a full run of every replica."""
-        for group in self._replicas:
+        for group in self.replicas:
             self.scheduler.schedule_full(group)
 
     def send(self, frame: Frame, to: NodeId) -> bool:
         """Encode and queue a frame for a peer. Return False if the frame was dropped."""
         if self.failpoints.armed and self.failpoints.fails("node.before_send"):
             return False
-        return self._transport.send(to, lane_of(frame), encode_frame(frame))
+        return self.transport.send(to, lane_of(frame), encode_frame(frame))
 
     def start(self, work: Coroutine[object, object, None]) -> None:
         """Run a coroutine as a task of this node. If the task fails, the node fails."""
@@ -815,7 +754,7 @@ class Node:
         # Run only the groups that are queued now. A group that is scheduled again waits for the next round.
         for remaining in range(len(scheduler.queue), 0, -1):
             group, full = scheduler.pop(now)
-            if (replica := self._replicas.get(group)) is not None:
+            if (replica := self.replicas.get(group)) is not None:
                 full = full or always_full
                 if full and not any_full:
                     self.disk.check_disk(now)
@@ -832,22 +771,23 @@ class Node:
             self._maintain(now)
 
     def _end_full_run(self, replica: Replica, now: Micros) -> None:
-        if (follower := self._followers.get(replica.group)) is not None:
+        if (follower := self.followers.get(replica.group)) is not None:
             follower.follow(now)
-        self._split_follower.start_if_needed(replica)
+        for extension in self.extensions:
+            extension.after_full_run(replica, now)
         self.scheduler.set_deadline(replica.group, replica.deadline, now)
 
     def _maintain(self, now: Micros) -> None:
         """Do the node-wide work after a full run: update connections, check the membership, and report health."""
         if not self.is_exiting:  # replicas still run while the transport closes
             self.peers.connect(now)
-        self.placer.start_if_needed()
-        self.splits.start_if_needed()
+        for extension in self.extensions:
+            extension.after_round()
         self._hold_level()
         self.hash_seeds.update()
         # When the cluster's committed membership changes, let the other groups follow the change.
-        meta_state = self._replicas[META_GROUP].raft.state
-        if self._followers:
+        meta_state = self.replicas[META_GROUP].raft.state
+        if self.followers:
             members = meta_state.membership_at(meta_state.committed), meta_state.removed
             if members != self._members:
                 self._members = members
@@ -864,10 +804,8 @@ class Node:
 
         The previous release does not start if any one group has risen.
         """
-        replicas = self._replicas.values()
-        lacks_group = any(
-            group not in self._replicas and self.wal.count(group) for group in self.wal.groups()
-        )
+        replicas = self.replicas.values()
+        lacks_group = any(group not in self.replicas and self.wal.count(group) for group in self.wal.groups())
         holds = lacks_group or any(replica.state.replay.holds_level for replica in replicas)
         holds_gate = holds and (lacks_group or any(replica.state.replay.holds_gate for replica in replicas))
         for replica in replicas:
@@ -877,4 +815,4 @@ class Node:
 
     def _still_votes(self) -> bool:
         """Return whether this node still votes in a group other than group 0, which may need it to elect a leader."""
-        return any(self._replicas[group].raft.state.is_voter for group in self._followers)
+        return any(self.replicas[group].raft.state.is_voter for group in self.followers)

@@ -15,16 +15,16 @@ from raftlog.core.membership import Member, MembershipAt
 from raftlog.core.message import AppendRequest, Envelope, Heartbeat
 from raftlog.core.placement import NodeReport, ReportRequest
 from raftlog.core.settings import Settings
-from raftlog.machine.call_signatures import check_declarations
+from raftlog.machine.releases.call_signatures import check_declarations
 from raftlog.node.coalesced_heartbeats import HeartbeatCoalescer
-from raftlog.node.conditions import Condition, Problem
 from raftlog.node.context import NodeContext
 from raftlog.node.replica import Replica
+from raftlog.node.reporting.conditions import Condition, Problem
 from raftlog.storage.directory.new_addresses import NewAddresses
 from raftlog.transport.limits import Lane
 from raftlog.transport.peer.codec import decode_frame
 from raftlog.transport.peer.connection_log import OnEvent
-from raftlog.transport.peer.port import Forward, ForwardReply, Pulses, Transport
+from raftlog.transport.peer.port import Forward, ForwardReply, Frame, Pulses, Transport
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.util.failpoints import FailpointCrash
 
@@ -61,7 +61,7 @@ class Peers:
         new_addresses: Callable[[], NewAddresses],
         draining: Callable[[], bool],
         on_group_list: Callable[[GroupList], None],
-        on_report: Callable[[NodeId, ReportRequest | NodeReport], None] = lambda peer, frame: None,
+        on_other_frame: Callable[[NodeId, Frame], None] = lambda peer, frame: None,
         on_event: OnEvent,
     ) -> None:
         """Create the dispatcher.
@@ -70,7 +70,7 @@ class Peers:
             new_addresses: returns the address changes that are not committed yet.
             draining: returns whether the node has stopped accepting commands.
             on_group_list: called with the group list sent by a peer that considers this node a non-member.
-            on_report: called with the frames that are meant for the placer.
+            on_other_frame: called with the frames that are meant for extensions.
         """
         self._context = context
         self._transport = transport
@@ -80,7 +80,7 @@ class Peers:
         self._new_addresses = new_addresses
         self._draining = draining
         self._on_group_list = on_group_list
-        self._on_report = on_report
+        self._on_other_frame = on_other_frame
         self._list_interval = settings.election_timeout
         self._list_due: Micros = 0
         self._on_event = on_event
@@ -161,7 +161,7 @@ class Peers:
             if self._replicas[META_GROUP].raft.state.learn_membership(frame):
                 self._context.schedule_full_run()
         elif isinstance(frame, (ReportRequest, NodeReport)):
-            self._on_report(peer, frame)
+            self._on_other_frame(peer, frame)
         # Ignore frames for unknown groups: nodes learn of new and removed groups at different times.
         elif (replica := self._replicas.get(frame.group)) is not None:
             match frame:
@@ -177,7 +177,7 @@ class Peers:
                 case ForwardReply():
                     replica.proposals.deliver_reply(peer, frame)
                 case CodeReport() | CodeNotice():
-                    replica.deployer.receive(peer, frame)
+                    self._on_other_frame(peer, frame)
             return replica
         return None
 

@@ -10,8 +10,8 @@ import msgspec
 from raftlog.core.ids import Index, NodeId, Term
 from raftlog.machine.event import BEGINNING, Emitted, Position
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_kinds import for_other_threads
+from raftlog.machine.values.serialization import USER_ERRORS
 from raftlog.node.applying.event_stream import EventFilter, EventsGone, EventStream
 from raftlog.node.replica import Replica
 from raftlog.storage import DiskError

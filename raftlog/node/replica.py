@@ -13,7 +13,7 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from raftlog.core.entry import CommandId
+from raftlog.core.entry import CommandId, EntryKind
 from raftlog.core.ids import GroupId, Index, Micros, NodeId
 from raftlog.core.membership import Membership
 from raftlog.core.message import AppendRequest, Heartbeat, Message, TimeoutNow, VoteRequest
@@ -30,7 +30,6 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.node.applying.machine_thread import INTERRUPT_SECONDS
 from raftlog.node.applying.quota import QuotaWatch
 from raftlog.node.calls.blocked_machine import BlockedMachineHandler
-from raftlog.node.calls.call_samples import CallSamples
 from raftlog.node.calls.command_versions import CommandVersions
 from raftlog.node.calls.error_replies import ErrorReplies
 from raftlog.node.calls.proposals import FORWARD_TIMEOUT, ProposalQueue
@@ -39,21 +38,20 @@ from raftlog.node.calls.scheduled_commands import SessionExpiry, TimerSchedule
 from raftlog.node.calls.signature_check import SignatureCheck
 from raftlog.node.calls.watch_budget import WatchBudget
 from raftlog.node.calls.watches import Watches
-from raftlog.node.code_protection import CodeProtection
-from raftlog.node.conditions import Reporter
 from raftlog.node.context import GroupContext
-from raftlog.node.core_logging import log_event
-from raftlog.node.deploying.deployer import Deployer
+from raftlog.node.extension import CallObserver
 from raftlog.node.limits import NodeLimits
 from raftlog.node.membership.leadership_transfer import TransferTracker
-from raftlog.node.metrics import GroupCounts
-from raftlog.node.misplaced_keys import MisplacedKeys
 from raftlog.node.replica_health import ReplicaHealth
+from raftlog.node.reporting.conditions import Reporter
+from raftlog.node.reporting.core_logging import log_event
+from raftlog.node.reporting.metrics import GroupCounts
 from raftlog.node.snapshots.retention import Retention
 from raftlog.node.state.apply_queue import Applied, ApplyQueue
 from raftlog.node.state.replica_state import ReplicaState
 from raftlog.node.state.standing import Standing
-from raftlog.node.state_comparison import StateDigests
+from raftlog.node.state.state_comparison import StateDigests
+from raftlog.node.state.table_space import TableSpace
 from raftlog.transport.peer.connection_log import OnEvent
 
 MAX_DEFERRED_ENTRIES: Final = 16
@@ -87,7 +85,7 @@ class Replica:
         self.context = context
         self._failpoints = context.failpoints
         self._settings = settings
-        self._on_event = on_event
+        self.on_event = on_event
         self.counts = GroupCounts()
         self._leader_changed = asyncio.Event()
         core = partial(Raft, node=node, group=group, settings=settings, random=random, now=now)
@@ -107,10 +105,8 @@ class Replica:
         self.apply_queue, self.snapshot_schedule = self.state.apply_queue, self.state.snapshot_schedule
         if context.wal.listed.placement_of(group) is not None:
             self.on_placed()
-        self.health = ReplicaHealth(self.state, lambda: self.deployer.is_serving_by_proxy)
-        self.deployer: Deployer = Deployer(
-            self.state, self.health, recovered, on_event, self._abandon_proposals
-        )
+        self.health = ReplicaHealth(self.state, lambda: self.state.keeper.is_serving_by_proxy)
+        self.table_space = TableSpace(self.state)
         self.state_digests = StateDigests(context, group, self.raft)
         # The components that take commands and reads from their arrival to their reply.
         self._errors = ErrorReplies(
@@ -119,7 +115,7 @@ class Replica:
             self.raft,
             settings.heartbeat,
             lambda: self.for_callers(
-                self.apply_queue.problem or self.deployer.obstacle or self.state.level_gate.why_closed
+                self.apply_queue.problem or self.state.keeper.obstacle or self.state.level_gate.why_closed
             ),
         )
         self.signatures = SignatureCheck(
@@ -141,7 +137,6 @@ class Replica:
             state=self.state,
             command_versions=self.command_versions,
             counts=self.counts,
-            deployer=self.deployer,
         )
         self._expiry = SessionExpiry(self.raft, self.proposals.submit)
         self.timer_schedule = TimerSchedule(self.state, self.proposals)
@@ -155,19 +150,17 @@ class Replica:
             self.raft, self.apply_queue, self._reads, self.transfer, self._errors.cannot_apply
         )
         self.quota = QuotaWatch(group, self.applier, context.skipped_checks)
-        self.call_samples = CallSamples(self.applier.class_versions.newest)
-        self._misplaced_keys = MisplacedKeys(self.state, on_event)
-        self.reporters: Sequence[Reporter] = (
+        self.call_observer: CallObserver | None = None
+        self.after_apply: list[Callable[[], object]] = []
+        """Called whenever the replica has applied entries."""
+        self.reporters: list[Reporter] = [
             self.state,
-            self.deployer,
             self.signatures,
             self.quota,
             self.apply_queue.table_watch,
-            self.deployer.table_space,
+            self.table_space,
             self.timer_schedule,
-            self._misplaced_keys,
-            CodeProtection(self.applier),
-        )
+        ]
         """The components whose conditions operators see."""
         # The progress that the replica remembers between runs.
         self._pause_end: Micros | None = None
@@ -181,9 +174,9 @@ class Replica:
 
     def start(self) -> None:
         """Begin restoring the state, and schedule the first run."""
-        self.state.start(self.deployer)
+        self.state.start()
         if traits_of(self.applier.class_versions.newest).shares_rows:
-            self.context.start_background(self.deployer.table_space.run())
+            self.context.start_background(self.table_space.run())
         self.context.schedule_full_run()
 
     def on_placed(self) -> None:
@@ -331,7 +324,7 @@ class Replica:
         self.transfer.note_leader(now)
         self.health.note_leader(now)
         self.proposals.check_leadership(now)
-        self.deployer.run(now)
+        self.state.keeper.run(now)
         self.transfer.note_transfer()
         self.proposals.propose_declarations(now)
         self._blocked_handler.handle_overrun(now)
@@ -340,8 +333,6 @@ class Replica:
 
     def _end_full_run(self, now: Micros) -> None:
         """Time out callers that have waited too long."""
-        if self._misplaced_keys.is_enabled:
-            self._misplaced_keys.scan_if_changed()
         self.proposals.expire_overdue(now)
         self.transfer.answer_when_ended(now)
         if (due := self._reads.deadline) is not None and now >= due:
@@ -436,7 +427,7 @@ class Replica:
                 self.counts.differences.update(event.difference.parts or ("answers",))
             elif isinstance(event, NoStateRight):
                 self.snapshot_schedule.disable_replay()
-            log_event(event, self.group, self._on_event)
+            log_event(event, self.group, self.on_event)
         if ready.events:
             self.context.schedule_full_run()
         # The transfer target never got its TimeoutNow. Report that last, because it produces another Ready.
@@ -449,7 +440,7 @@ class Replica:
     def _apply(self, now: Micros) -> bool:
         """Apply entries for one time slice, answer reads, and return whether the core may have new effects."""
         has_applied = self.state.apply(now, self.proposals.commands_of, self._on_applied)
-        self.deployer.wake_standby()
+        self.state.keeper.on_run()
         if self.state.step_down_if_stopped(now):
             self._reads.abandon(self._errors.cannot_apply())
             return True
@@ -457,15 +448,15 @@ class Replica:
             self._deferral.until = now + self._settings.pause
         if (has_applied or self._reads) and self.state.may.end_reads:
             self.reads.answer_applied(now)
-        elif self._reads and (index := self.deployer.knows_cluster_to):
+        elif self._reads and (index := self.state.keeper.knows_cluster_to):
             # These are the node's own reads. No client's query runs until the own state has come that far.
             self.state.require_index(index)
             self._reads.answer_up_to(index)
         return has_applied
 
     def _on_applied(self, entries: Sequence[Applied], now: Micros) -> None:
-        if self._misplaced_keys.is_enabled:
-            self._misplaced_keys.scan_if_changed()
+        for callback in self.after_apply:
+            callback()
         self.context.hash_seeds.learn(self.applier.tables.secrets.hash_seed)
         for applied in entries:
             if self._failpoints.armed:
@@ -476,17 +467,16 @@ class Replica:
                 self.counts.count_applied(entry.index, len(applied.results), self.context.clock.monotonic())
             self.state.report_applied(entry, applied.digest, now)
             self.state_digests.on_applied(entry, self.applier, recent=entry.index > self.state.replay_to)
-            self.deployer.on_applied(entry)
+            if entry.kind is EntryKind.NO_OP:
+                self.state.marks.on_no_op(entry, has_caught_up=self.health.has_caught_up)
+            self.state.keeper.on_applied(entry)
             self.proposals.answer_callers(entry, applied.replies)
-
-    def _abandon_proposals(self) -> None:
-        self.proposals.abandon_proposals()
 
     def accept_replay(self) -> list[str]:
         """Accept a replay that differs from what was acknowledged, and return a description of each difference."""
-        accepted = [*self.state.accept_replay(), *self.deployer.accept()]
+        accepted = [*self.state.accept_replay(), *self.state.keeper.accept()]
         for text in accepted:
-            self._on_event(f"an operator has accepted that {text}", {})
+            self.on_event(f"an operator has accepted that {text}", {})
         self.context.schedule_full_run()
         return accepted
 
@@ -494,7 +484,7 @@ class Replica:
         """End the notices that wait for an operator, and return their sentences."""
         dismissed = self.state.replay.dismiss_notices()
         for text in dismissed:
-            self._on_event(f"an operator has dismissed the notice that {text}", {})
+            self.on_event(f"an operator has dismissed the notice that {text}", {})
         return dismissed
 
     # -- status
@@ -503,13 +493,13 @@ class Replica:
     def serving(self) -> bool:
         """Whether the replica may run queries, has applied everything committed at startup, and knows a leader."""
         if not (may := self.state.may).take_calls:
-            return self.deployer.is_serving_by_proxy
+            return self.state.keeper.is_serving_by_proxy
         return may.query and self.applied >= self.state.replay_to and self.raft.leader is not None
 
     @property
     def replays_to(self) -> Index | None:
         """The index that the replica must apply before it serves; None once that index is applied, or after a halt."""
-        is_stuck = Standing.HALTED in self.state.standings or self.deployer.lacks_helper
+        is_stuck = Standing.HALTED in self.state.standings or self.state.keeper.lacks_helper
         return None if is_stuck or self.applied >= self.state.replay_to else self.state.replay_to
 
     def for_callers(self, problem: str | None) -> str:

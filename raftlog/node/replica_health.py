@@ -1,7 +1,7 @@
 """`ReplicaHealth`: the one rule for whether a replica counts towards the redundancy of its group.
 
-Readiness (`raftlog.node.readiness`), the placer and the answer to "may I stop this node?"
-(`raftlog.admin.redundancy`) all build on this rule.
+Readiness (`raftlog.node.health.readiness`), the placer and the answer to "may I stop this node?"
+(`raftlog.admin.reports.redundancy`) all build on this rule.
 """
 
 from collections.abc import Callable

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-from raftlog.machine.command_catalog import decode_catalog
+from raftlog.machine.releases.command_catalog import decode_catalog
 from raftlog.machine.values.codec import TYPE_KEY
 
 

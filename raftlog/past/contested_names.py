@@ -1,7 +1,7 @@
 """Keeps a stored class loadable if one of its bases has a name that a ready-made base took in release 0.3 to 0.5.
 
 Up to 0.6.0 the other base kept such a name, whatever the order of the bases, and logs depend on that. No node serves a
-new class with such a collision (`raftlog.machine.reserved_names`), so the list of names is closed.
+new class with such a collision (`raftlog.machine.guards.reserved_names`), so the list of names is closed.
 """
 
 from typing import Final

@@ -1,8 +1,8 @@
 """How the declared errors of commands became results at earlier feature levels."""
 
 from raftlog.machine.errors import MachineError, encoder_of, field_values, has_message, sent_values
-from raftlog.machine.serialization import encode_result, encode_whole
 from raftlog.machine.values.object_fields import SCALAR_TYPES
+from raftlog.machine.values.serialization import encode_result, encode_whole
 from raftlog.past.levels import RELEASE_0_2
 
 

@@ -7,8 +7,8 @@ from contextlib import suppress
 from itertools import compress
 from typing import Any, Final
 
-from raftlog.machine.atomic.key_codec import KeyCodec
 from raftlog.machine.atomic.limits import ROW_OVERHEAD, TableLimitExceeded
+from raftlog.machine.atomic.records.key_codec import KeyCodec
 from raftlog.machine.atomic.transaction import (
     ABSENT,
     Mode,

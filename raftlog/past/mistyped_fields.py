@@ -20,15 +20,15 @@ import msgspec
 
 from raftlog.core.entry import Command
 from raftlog.machine.applying.faults import stops_applying
-from raftlog.machine.applying.partial_updates import method_caller, running_updates
-from raftlog.machine.applying.state_classes import MISSING, ClassFields
+from raftlog.machine.guards.partial_updates import method_caller, running_updates
+from raftlog.machine.guards.state_classes import MISSING, ClassFields
 from raftlog.machine.result import Result
-from raftlog.machine.rollback import copy_rollback_mark
-from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_kinds import is_atomic, unwrapped_machine
 from raftlog.machine.state_machine import Context, StateMachine
+from raftlog.machine.tracking.rollback import copy_rollback_mark
 from raftlog.machine.values.models import is_model
 from raftlog.machine.values.object_fields import set_field
+from raftlog.machine.values.serialization import MachineRefused
 from raftlog.past.error_handlers import ErrorHandlers
 from raftlog.past.levels import RELEASE_0_6
 from raftlog.past.state_search import StateSearch

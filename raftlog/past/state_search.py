@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable, Mapping, MutableSequence, Muta
 from functools import cache
 from typing import Any
 
-from raftlog.machine.applying.state_classes import MISSING, state_classes
+from raftlog.machine.guards.state_classes import MISSING, state_classes
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.models import is_model
 from raftlog.machine.values.nodes import classes_of, walk_type

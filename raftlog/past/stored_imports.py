@@ -14,7 +14,7 @@ from pkgutil import resolve_name
 from types import ModuleType
 from typing import Any
 
-from raftlog.machine.protocols import Detail
+from raftlog.machine.optional.protocols import Detail
 from raftlog.machine.state_machine import StateMachine, stored_class_adapters
 
 PATHS = {

@@ -16,7 +16,7 @@ import msgspec
 from msgspec import inspect as shapes
 
 from raftlog.machine.applying.faults import stops_applying
-from raftlog.machine.applying.state_classes import state_classes
+from raftlog.machine.guards.state_classes import state_classes
 from raftlog.machine.values.field_values import FieldType
 from raftlog.machine.values.nodes import OBJECT_TYPES, SET_TYPES, ModelType, classes_of, unwrapped
 from raftlog.machine.values.object_fields import SCALAR_TYPES

@@ -2112,7 +2112,7 @@ class Can(_message.Message):
     vocabulary: _builtins.int
     """the state machine's command version"""
     calls: _builtins.bytes
-    """the encoded catalog of known commands (raftlog/machine/command_catalog.py); empty: not reported"""
+    """the encoded catalog of known commands (raftlog/machine/releases/command_catalog.py); empty: not reported"""
     def __init__(
         self,
         *,

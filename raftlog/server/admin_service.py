@@ -4,14 +4,12 @@
 from and to bytes. `grpc.port` registers the methods with gRPC.
 """
 
-import asyncio
 import inspect
 import re
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 import msgspec
 from google.protobuf.message import DecodeError, Message
@@ -20,63 +18,43 @@ from raftlog.admin.codec import StatusReply
 from raftlog.admin.methods import METHODS
 from raftlog.admin.values import (
     AddedMachine,
-    ArchiveReport,
-    ArchiveResponse,
-    BegunCheckpoint,
-    CheckpointProgress,
     ComparisonProgress,
-    DividedParent,
     Invitation,
     Joining,
     LeaderAt,
-    LogRequest,
-    LogResponse,
     MembershipResponse,
     NewLeader,
-    RunningClass,
     SnapshotProgress,
-    SplitStatus,
-    SplitUsage,
 )
-from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, Micros, NodeId
 from raftlog.core.membership import Member, Membership, MembershipAt
 from raftlog.core.membership_change import AddLearner, Change, Describe, Remove, Replace
-from raftlog.core.placement import PlacementChange
 from raftlog.core.raft import Raft
 from raftlog.core.ready import Busy, ChangeProposal, ChangeRefusal, ChangeRefused, NotLeader, Proposal
 from raftlog.core.topology import Group
 from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.machine.call_errors import CallError
-from raftlog.machine.calls import decode_result, encode_call, version_of
 from raftlog.machine.code.fingerprint import fingerprint
-from raftlog.machine.naming import default_name
 from raftlog.machine.result import Refusal, Result
-from raftlog.machine.sharding import why_not_shardable
-from raftlog.machine.state_machine import MACHINE
+from raftlog.machine.routing.naming import default_name
+from raftlog.machine.routing.sharding import why_not_shardable
 from raftlog.node import Node
 from raftlog.node.disk_health import HUNG_TIMEOUT
 from raftlog.node.membership.leadership_transfer import AskLeader, TransferFailed
 from raftlog.node.membership.leadership_transfer import NewLeader as Leads
-from raftlog.node.placement.status import PlacementStatus
+from raftlog.node.reporting.skipped_checks import STARTUP_CHECKS
 from raftlog.node.state.standing import Standing
-from raftlog.server.archive_registry import ArchiveRegistry
-from raftlog.server.archive_service import ArchiveService, wait_for_copy
-from raftlog.server.build_info import runtime_versions
+from raftlog.server.extension import AdminMethods, ServerExtension
 from raftlog.server.machine_loader import BadMachine, check_servable, load_further_machine
+from raftlog.server.monitoring.status import NodeStatus, status_reply, taken_snapshot
+from raftlog.server.runtime.build_info import runtime_versions
 from raftlog.server.services.unary import CallRefused, Code
-from raftlog.server.splitting.dry_run import dry_run_parent
-from raftlog.server.splitting.trials import SplitTrials
-from raftlog.server.status import NodeStatus, status_reply, taken_snapshot
-from raftlog.server.upgrade_check import STARTUP_CHECKS
-from raftlog.storage.snapshots.manifest import encode_manifest
 from raftlog.transport.client.consistency import Level
-from raftlog.transport.peer.bulk import MAX_PIECE, ManifestWanted, PieceWanted, SnapshotRequest
+from raftlog.transport.peer.bulk import SnapshotRequest
 from raftlog.util.event_loop import future_of_callback
 
 MAX_CHANGES = 64
 """Max membership changes in one request. All of them go into a single log entry."""
-_OFFER_TIME = 10_000_000
 _MAX_NAME_LENGTH = 256
 """Max characters of a member's name or address, or of a `module:Class` spec."""
 
@@ -99,18 +77,8 @@ class Administration(Protocol):
         ...
 
     @property
-    def archives(self) -> ArchiveRegistry:
-        """The node's registry of the cluster's archives."""
-        ...
-
-    @property
-    def split_trials(self) -> SplitTrials:
-        """The running node's trials of splits."""
-        ...
-
-    @property
-    def folder(self) -> Path | None:
-        """The path of the data directory, or None on a simulated disk."""
+    def extensions(self) -> Sequence[ServerExtension]:
+        """The add-ons' parts in the server."""
         ...
 
     def status(self) -> NodeStatus:
@@ -130,7 +98,7 @@ class Administration(Protocol):
 
 
 class OperatorService:
-    """Executes operators' requests on a node, with one method per call of pb.Admin.
+    """Executes operators' requests on a node, with one method per call of pb.Admin that no add-on executes.
 
     Every method raises `CallRefused` if the request is invalid or cannot be executed.
     """
@@ -140,9 +108,18 @@ class OperatorService:
     ) -> None:
         """Create the service. `read_piece` reads part of a snapshot, subject to the node's rate limit."""
         self._server = server
-        self._read_piece = read_piece
-        self._dividing = asyncio.Lock()
-        """Held during the dry run of a split, which needs memory for several copies of a state."""
+        access = AdminMethods(self._node, read_piece)
+        self._executors = [self, *(extension.admin_methods(access) for extension in server.extensions)]
+
+    def executor_of(self, call: str) -> Callable[..., Any]:
+        """Return the method that executes the call of pb.Admin with this name, here or in an add-on."""
+        name = re.sub(r"(?<=.)(?=[A-Z])", "_", call).lower()
+        for executor in self._executors:
+            if (method := getattr(executor, name, None)) is not None:
+                return cast("Callable[..., Any]", method)
+        raise CallRefused(
+            Code.FAILED_PRECONDITION, f"this node has not loaded the add-on that executes {call}"
+        )
 
     @contextmanager
     def unavailable_if_stopping(self) -> Iterator[None]:
@@ -298,15 +275,15 @@ class OperatorService:
     ) -> AddedMachine:
         """Add a state machine to the cluster, or with `only_check` just verify that this node can load it.
 
-        An empty `name` defaults to one derived from the class name. `Placer.add` explains `shards` and `replicas`.
-        With `attached`, the existing state machine `name` gets that many groups of the class: see `Placer.attach`.
+        An empty `name` defaults to one derived from the class name. `shards` and `replicas` place its groups.
+        With `attached`, the existing state machine `name` gets that many groups of the class.
         """
         node, group = self._node(), META_GROUP
         if len(spec) > _MAX_NAME_LENGTH:
             raise CallRefused(
                 Code.INVALID_ARGUMENT, f"module:Class has {_MAX_NAME_LENGTH} characters at most"
             )
-        with _translate_machine_errors():
+        with translate_machine_errors():
             machine = await node.offload.run(partial(load_further_machine, spec))
             await node.offload.run(partial(check_servable, machine))
             name = name or default_name(machine.name)
@@ -314,9 +291,13 @@ class OperatorService:
                 raise MachineNotChanged(problem)
             code = await node.offload.run(partial(fingerprint, machine))
             if not only_check and attached:
-                group = await node.placer.attach(name, spec, machine, attached, replicas=replicas)
+                group = await node.machines.require_placer().attach(
+                    name, spec, machine, attached, replicas=replicas
+                )
             elif not only_check and (shards or replicas):
-                group = await node.placer.add(name, spec, machine, shards=shards, replicas=replicas)
+                group = await node.machines.require_placer().add(
+                    name, spec, machine, shards=shards, replicas=replicas
+                )
             elif not only_check:
                 group = await node.machines.add(name, spec, machine)
         releases = {library: runtime_versions().get(library, "") for library in machine.same_releases}
@@ -326,63 +307,8 @@ class OperatorService:
 
     async def remove_machine(self, name: str) -> GroupId:
         """Remove a state machine with all its data, and return the id of its former group."""
-        with _translate_machine_errors():
+        with translate_machine_errors():
             return await self._node().machines.remove(name)
-
-    async def split_machine(
-        self, name: str, shards: int, *, replicas: int, keep_parents: Micros, dry_run: bool
-    ) -> SplitStatus:
-        """Begin a split, or return the existing split into this number of shards. See `SplitDriver.begin`."""
-        from raftlog.upgrade.moved_keys import example_routes  # few nodes ever need it
-
-        node = self._node()
-        with _translate_machine_errors():
-            split = await node.splits.begin(
-                name,
-                shards,
-                replicas=replicas,
-                keep_parents=keep_parents,
-                dry_run=dry_run,
-                routes_of=example_routes,
-            )
-            # A node that has forwarded the command may not have applied it yet.
-            listed = node.machines.listed if dry_run else await node.machines.changeable_list()
-        return SplitStatus.of(split, listed, has_begun=not dry_run or split in listed.splits)
-
-    async def divide_parent(
-        self, name: str, shards: int, *, replicas: int, group: GroupId, samples: Sequence[bytes] = ()
-    ) -> DividedParent:
-        """Try a split on a copy of one parent's state."""
-        async with self._dividing:
-            with _translate_machine_errors():
-                split = await self._node().splits.begin(name, shards, replicas=replicas, dry_run=True)
-            if group not in split.parents[len(split.seals) :]:
-                raise CallRefused(Code.FAILED_PRECONDITION, f"group {group} has no keys of {name}: try again")
-            return await dry_run_parent(self._node(group).replica(group), split, samples)
-
-    async def try_split(self, name: str, shards: int, *, begin: bool, end: bool) -> SplitUsage:
-        """Return what this node knows about a state machine's calls, after beginning or ending a trial if asked to."""
-        node = self._node()
-        trials = self._server.split_trials
-        if end:
-            return SplitUsage(trial=await trials.end(name))
-        if begin:
-            with _translate_machine_errors():
-                await trials.begin(await node.splits.begin(name, shards, dry_run=True))
-        topology = node.machines.directory.topology
-        if not (groups := topology.layout(name)):
-            raise CallRefused(Code.NOT_FOUND, topology.why_unknown(name))
-        return await trials.usage([group.id for group in groups])
-
-    async def cancel_split(self, name: str) -> None:
-        """Cancel a split none of whose children have started."""
-        with _translate_machine_errors():
-            await self._node().splits.cancel(name)
-
-    async def change_placement(self, change: PlacementChange) -> PlacementStatus:
-        """Change how replicas are placed, and return the resulting plan."""
-        with _translate_machine_errors():
-            return await self._node().placer.change(change)
 
     # -- snapshots
 
@@ -398,16 +324,16 @@ class OperatorService:
         or whose snapshots have the files of tables. A caller that only waits for a snapshot says that it `stays`.
         """
         node = self._node(group)
-        _check_code(node, group)
+        check_code(node, group)
         if linearizable and not covers:
             await _catch_up(node, group)
-            _check_code(node, group)  # a new standby ends the read without having applied the entries
+            check_code(node, group)  # a new standby ends the read without having applied the entries
         accepts_export = linearizable or bool(covers)
         covers = covers or max(node.applied(group), 1)
         if covers > max(node.status(group).last, 1):  # what is in the log is applied soon, as after a start
             reason = f"group {group} is applied up to {node.applied(group)} here, not yet to {covers}"
             raise CallRefused(Code.FAILED_PRECONDITION, reason)
-        _check_replay(node, group, accepts_export=accepts_export)
+        check_replay(node, group, accepts_export=accepts_export)
         progress = node.snapshot_soon(group, covers, is_copied=(is_copied := accepts_export and not stays))
         newest = node.snapshot_to_copy(group) if is_copied else node.newest_or_export(group)
         if (
@@ -419,7 +345,7 @@ class OperatorService:
         if is_copied and newest is not None and newest.meta.last.index >= covers:
             node.replica(group).snapshot_schedule.row_exports.offered_at = node.clock.monotonic()
         if progress.writing:
-            _check_disk(node, group)
+            check_disk(node, group)
         if not accepts_export and newest is not None and newest.meta.last.index >= covers:
             _check_keeps_up(node, group)
         return SnapshotProgress(
@@ -430,79 +356,6 @@ class OperatorService:
             failures=progress.failures,
             trouble=progress.trouble,
         )
-
-    async def begin_checkpoint(self, group: GroupId) -> BegunCheckpoint:
-        """Run the command that begins a checkpoint of a home and its attached groups: see `HasCheckpoints`."""
-        node = self._node(group)
-        replica = node.replica(group)
-        method = getattr(type(replica.applier.machine), "begin_checkpoint", None)
-        if method is None or replica.applier.last_checkpoint is None:
-            return BegunCheckpoint()
-        command = Command(0, 0, 0, MACHINE, version_of(method), encode_call(method))
-        replica.context.schedule_run()
-        results: Sequence[Result] = await future_of_callback(partial(replica.proposals.submit, (command,)))
-        with _translate_machine_errors():
-            id, attached = decode_result(method, results[0])
-        return BegunCheckpoint(id=id, attached=tuple(attached))
-
-    def hold_checkpoint(self, group: GroupId, id: int) -> CheckpointProgress:
-        """Return the progress of the snapshot at a checkpoint, and keep that snapshot for another `HOLD_TIME`."""
-        node = self._node(group)
-        replica = node.replica(group)
-        schedule, last = replica.snapshot_schedule, replica.applier.last_checkpoint
-        if last is None or not id:
-            raise CallRefused(Code.INVALID_ARGUMENT, f"group {group} has no checkpoint {id}")
-        if node.is_fenced_or_gone(group):
-            return CheckpointProgress(lost="its state is being replaced")
-        if (manifest := schedule.hold_checkpoint(id)) is not None:
-            return CheckpointProgress(manifest=encode_manifest(manifest))
-        _check_code(node, group)
-        _check_replay(node, group)
-        if not replica.state.may.apply:
-            raise CallRefused(Code.FAILED_PRECONDITION, replica.apply_queue.problem or "")
-        if schedule.is_writing_checkpoint(id):
-            _check_disk(node, group)
-            return CheckpointProgress(writing=True, written=schedule.progress.written)
-        if last.id < id or replica.applied < last.entry:
-            return CheckpointProgress()
-        return CheckpointProgress(lost=schedule.progress.trouble or "later snapshots have replaced it")
-
-    async def read_snapshot(self, group: GroupId, request: SnapshotRequest) -> bytes:
-        """Return the manifest of the group's newest snapshot, or a byte range of one of a snapshot's files."""
-        node = self._node(group)
-        if isinstance(request, PieceWanted) and not (request.part >= 1 and 1 <= request.length <= MAX_PIECE):
-            raise CallRefused(
-                Code.INVALID_ARGUMENT,
-                f"{request.length} bytes of part {request.part}: parts count from 1, a piece has {MAX_PIECE} bytes at "
-                "most",
-            )
-        if isinstance(request, ManifestWanted) and (newest := node.newest_or_export(group)) is not None:
-            # Under load, a newer snapshot may have followed the one whose export the caller has waited for.
-            offered_at = node.replica(group).snapshot_schedule.row_exports.offered_at
-            is_offered = offered_at is not None and node.clock.monotonic() < offered_at + _OFFER_TIME
-            await wait_for_copy(node, (node.snapshot_to_copy(group) if is_offered else None) or newest)
-        content = await _read_export(node, group, request) or await self._read_piece(request)
-        if content is None:
-            raise CallRefused(Code.NOT_FOUND, "that snapshot is not here, or no longer")
-        return content
-
-    # -- archivers
-
-    async def read_log(self, wanted: LogRequest) -> LogResponse:
-        """Return a batch of the entries that the node has applied."""
-        return await self._archiving.read_log(wanted)
-
-    async def read_class(self, group: GroupId, code: bytes = b"", switched_at: Index = 0) -> RunningClass:
-        """Return the class that the node runs for a group, or the class of a switch."""
-        return await self._archiving.read_class(group, code, switched_at)
-
-    def report_archive(self, report: ArchiveReport) -> ArchiveResponse:
-        """Record an archiver's progress."""
-        return self._archiving.report(report)
-
-    @property
-    def _archiving(self) -> ArchiveService:
-        return ArchiveService(self._node, self._server.archives, self._server.folder)
 
     def _node(self, group: GroupId = META_GROUP) -> Node:
         """Return the running node, or raise `CallRefused` if there is none or it does not serve `group`."""
@@ -515,7 +368,7 @@ class OperatorService:
 
 
 @contextmanager
-def _translate_machine_errors() -> Iterator[None]:
+def translate_machine_errors() -> Iterator[None]:
     try:
         yield
     except (BadMachine, MachineNotChanged) as error:
@@ -562,25 +415,7 @@ def _check_member(member: Member) -> None:
             )
 
 
-async def _read_export(node: Node, group: GroupId, request: SnapshotRequest) -> bytes | None:
-    """Return the requested manifest or piece if it belongs to an export. Peers must never get an export."""
-    snapshots = node.wal.snapshots
-    for export in snapshots.exports(group):
-        if isinstance(request, ManifestWanted) and export == node.snapshot_to_copy(group):
-            snapshots.record_sent(export, node.clock.monotonic())
-            return encode_manifest(export)
-        if (
-            isinstance(request, PieceWanted)
-            and request.snapshot == export.id.value
-            and request.part <= len(export.parts)
-            and not node.is_fenced_or_gone(group)
-        ):
-            snapshots.record_sent(export, node.clock.monotonic())
-            return await snapshots.piece(export, request.part, request.offset, request.length)
-    return None
-
-
-def _check_code(node: Node, group: GroupId) -> None:
+def check_code(node: Node, group: GroupId) -> None:
     """Raise `CallRefused` if the replica is a standby, which has no state of its own to write."""
     if node.stands_by(group):
         reason = f"it takes no snapshot of group {group}, because its code is not in force: use another node"
@@ -595,7 +430,7 @@ def _groups_storing(node: Node, machine: str) -> Sequence[Group]:
     return chosen
 
 
-def _check_replay(node: Node, group: GroupId, *, accepts_export: bool = False) -> None:
+def check_replay(node: Node, group: GroupId, *, accepts_export: bool = False) -> None:
     """Raise `CallRefused` if a difference in its replay keeps a replica from taking snapshots."""
     if not (state := node.replica(group).state).may.compact and not accepts_export:
         raise CallRefused(Code.FAILED_PRECONDITION, f"it takes no snapshot: {state.replay.warning}")
@@ -612,7 +447,7 @@ def _check_keeps_up(node: Node, group: GroupId) -> None:
         raise CallRefused(Code.FAILED_PRECONDITION, f"its last snapshot may lack later writes: {reason}")
 
 
-def _check_disk(node: Node, group: GroupId) -> None:
+def check_disk(node: Node, group: GroupId) -> None:
     """Raise `CallRefused` if the disk hangs."""
     # Callers wait up to an hour for a snapshot that is being written, although another node could make it.
     if node.disk.poll_hung(group):
@@ -636,7 +471,8 @@ async def answer_operator(service: OperatorService, call: str, request: bytes) -
         CallRefused: the request is invalid, or the node rejects it.
         DiskError: a disk operation failed.
     """
-    method, (kind, handler) = METHODS[call], CALLS[call]
+    method, execute = METHODS[call], service.executor_of(call)
+    kind = method.request.kind
     try:
         value = method.request.read(kind.FromString(request))
     except DecodeError:
@@ -646,15 +482,8 @@ async def answer_operator(service: OperatorService, call: str, request: bytes) -
     except ValueError as error:
         raise CallRefused(Code.INVALID_ARGUMENT, str(error)) from None
     with service.unavailable_if_stopping():
-        result = handler(service, **value._asdict()) if hasattr(value, "_asdict") else handler(service, value)
+        result = execute(**value._asdict()) if hasattr(value, "_asdict") else execute(value)
         if inspect.isawaitable(result):
             result = await result
     response: Message = method.response.message(result)
     return response.SerializeToString()
-
-
-CALLS: Mapping[str, tuple[type[Message], Callable[..., Any]]] = {
-    name: (method.request.kind, getattr(OperatorService, re.sub(r"(?<=.)(?=[A-Z])", "_", name).lower()))
-    for name, method in METHODS.items()
-}
-"""The request type of each admin method, and the method of `OperatorService` that executes it, by name."""

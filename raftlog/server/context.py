@@ -14,26 +14,25 @@ from typing import Any, Never, TypeVar
 
 from raftlog.admin import Operator
 from raftlog.core.ids import Boot
-from raftlog.machine.command_catalog import encode_catalog
-from raftlog.node.conditions import Condition, Problem
-from raftlog.node.skipped_checks import SkippedChecks
+from raftlog.machine.releases.command_catalog import encode_catalog
+from raftlog.node.reporting.conditions import Condition, Problem
+from raftlog.node.reporting.skipped_checks import SkippedChecks
 from raftlog.server.access import Access
-from raftlog.server.archive_registry import REGISTRY_CHECK
-from raftlog.server.build_info import source_digest
-from raftlog.server.connection_limit import ConnectionLimit
 from raftlog.server.data_directory import DataDirectory
-from raftlog.server.internal_errors import InternalErrors
+from raftlog.server.extension import ServerExtension
 from raftlog.server.options import ServeOptions
 from raftlog.server.ports import DiskSpace, Ports
+from raftlog.server.runtime.build_info import source_digest
+from raftlog.server.runtime.connection_limit import ConnectionLimit
+from raftlog.server.runtime.internal_errors import InternalErrors
 from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.gateway import Gateway
 from raftlog.server.services.subscriptions import EventService
-from raftlog.server.splitting.trials import SplitTrials
-from raftlog.server.startup_progress import StartupProgress
+from raftlog.server.startup.startup_progress import StartupProgress
 from raftlog.transport.peer.connection_log import OnEvent
 from raftlog.transport.tls_reload import OutgoingTls, ServerTls
 from raftlog.util.clock import Clock
-from raftlog.util.file_watcher import WatchedFiles
+from raftlog.util.files.file_watcher import WatchedFiles
 
 CHECK_SECONDS = 0.5
 T = TypeVar("T")
@@ -81,8 +80,8 @@ class ServerContext:
     """The checks that the server or its node could not run."""
     dispatcher: Dispatcher = field(init=False, repr=False)
     """Admits and runs the calls of every entrance. Set once the node runs."""
-    split_trials: SplitTrials = field(init=False, repr=False)
-    """Set once the node runs."""
+    extensions: Sequence[ServerExtension] = ()
+    """The add-ons' parts in this server."""
     gateway: Gateway = field(init=False, repr=False)
     """Forwards calls of placed groups. Set once the node runs."""
 
@@ -102,7 +101,6 @@ class ServerContext:
         self.files = FileReloader(self.log)
         self.space = self.ports.disk_space()
         self.space.on_measured = partial(self.skipped_checks.update, "disk_space")
-        self.skipped_checks.update(REGISTRY_CHECK, self.directory.archives.load_failure)
         self.tls = None if self.options.tls is None else ServerTls(self.options.tls)
         self.access = self.ports.access()
 

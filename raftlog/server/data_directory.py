@@ -7,9 +7,7 @@ from contextlib import asynccontextmanager
 from raftlog.admin.values import Invitation
 from raftlog.core.ids import META_GROUP, ClusterId, NodeId
 from raftlog.core.membership import Membership
-from raftlog.node.skipped_checks import SkippedChecks
-from raftlog.server.archive_registry import FILE as ARCHIVES_FILE
-from raftlog.server.archive_registry import ArchiveRegistry
+from raftlog.node.reporting.skipped_checks import SkippedChecks
 from raftlog.server.errors import CannotServe
 from raftlog.server.options import ServeOptions
 from raftlog.server.ports import Ports
@@ -44,7 +42,6 @@ class DataDirectory:
         self.new_addresses = NewAddresses()
         self.skipped: Skipped = ()
         self._identity_lock = asyncio.Lock()
-        self.archives = ArchiveRegistry(self.disk, clock)
         self.first_names: list[str] = []
         """The files that the directory had when it was opened."""
         self.restored: Restored | None = None
@@ -60,8 +57,6 @@ class DataDirectory:
         self.new_addresses = await load_new_addresses(self.disk)
         self.skipped = await load_all_skipped(self.disk)
         self.first_names = await self.disk.names()
-        if ARCHIVES_FILE in self.first_names:
-            await self.archives.load()
         if self.waiting:
             self.restored = await load_restored(self.disk)
         if not self.waiting or self.identity.machine:  # a restored node has a machine before it has a cluster

@@ -16,12 +16,12 @@ from raftlog.admin.members.discovery import Discovery
 from raftlog.admin.members.succession import Succession
 from raftlog.core.ids import META_GROUP, ClusterId
 from raftlog.core.membership import Member, Membership
-from raftlog.machine.command_catalog import is_catalog
+from raftlog.machine.releases.command_catalog import is_catalog
 from raftlog.server.admin_service import AlreadyInitialised
-from raftlog.server.build_info import runtime_versions
 from raftlog.server.context import ServerContext
-from raftlog.server.internal_errors import INTERNAL_ERROR
 from raftlog.server.node_runner import NodeRunner
+from raftlog.server.runtime.build_info import runtime_versions
+from raftlog.server.runtime.internal_errors import INTERNAL_ERROR
 from raftlog.storage import DiskError, StorageRefused
 from raftlog.storage.directory.identity import has_log
 from raftlog.transport.peer.handshake import Hello

@@ -11,12 +11,13 @@ from functools import partial
 
 from aiohttp import web
 
-from raftlog.admin.redundancy import NoSuchNode, Redundancy
-from raftlog.admin.status import FIGURES, node_values
+from raftlog.add_ons import offered
+from raftlog.admin.reports.redundancy import NoSuchNode, Redundancy
+from raftlog.admin.reports.status import FIGURES, node_values
 from raftlog.client import Client
 from raftlog.client.client import client_of_node
 from raftlog.core.ids import GroupId, NodeId
-from raftlog.machine.protocols import WithholdsEvents
+from raftlog.machine.optional.protocols import WithholdsEvents
 from raftlog.machine.state_kinds import for_other_threads
 from raftlog.server.access import AccessRole
 from raftlog.server.access.redaction import visible_status
@@ -26,7 +27,7 @@ from raftlog.server.admin_service import Administration
 from raftlog.server.console.cluster_page import ENTRIES_SHOWN, ClusterPage
 from raftlog.server.console.log_entries import entry_rows
 from raftlog.server.console.machine_page import MachinePages
-from raftlog.server.console.past_queries import PastReader
+from raftlog.server.console.past import PastQueries
 from raftlog.server.console.status_poller import StatusPoller
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
@@ -40,9 +41,9 @@ from raftlog.server.http.openapi import openapi_routes
 from raftlog.server.http.port import CannotListen, HttpPort
 from raftlog.server.http.routing import CALLER_ROLE, HttpMachines, HttpRefused, Route, json_response
 from raftlog.server.http.watches import WatchStreams
+from raftlog.server.monitoring.status import NodeStatus, status_reply
 from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.gateway import OwnNodeDialer
-from raftlog.server.status import NodeStatus, status_reply
 from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.transport.client.local_link import LocalDialer, ShortcutDialer
 from raftlog.util.version import __version__
@@ -103,7 +104,8 @@ class HttpApp:
 
             self._clients = await open_clients()
             cluster = ClusterPage(options.display_name, self._poller, self._newest_entries)
-            past = await stack.enter_async_context(aclosing(PastReader(self._poller)))
+            reader = next(iter(offered("PastReader")), PastQueries)
+            past = await stack.enter_async_context(aclosing(reader(self._poller)))
             machines = MachinePages(self._machines, past, self._poller, context.log)
             classes = (options.machine, *options.further_machines.values())
             watches = WatchStreams(self._machines)
@@ -178,7 +180,7 @@ class HttpApp:
             redundancy=redundancy if node is not None and redundancy.groups else None,
             node=status.measures,
             start_left=0.0 if start is None else start.seconds_left,
-            placement=None if node is None else node.placer.status,
+            placement=status.placement,
             figures={each.key: getattr(status, each.key) for each in FIGURES if each.gauges},
             connected=grpc.transport.connected,
             unsent=grpc.transport.queued_bytes(),

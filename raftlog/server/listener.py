@@ -9,9 +9,9 @@ from typing import Protocol
 
 from raftlog.core.ids import ClusterId
 from raftlog.server.address import Address
+from raftlog.server.monitoring.status import DirectLinks
 from raftlog.server.options import ServeOptions
 from raftlog.server.services import EventService, Service
-from raftlog.server.status import DirectLinks
 from raftlog.transport.address import host_of
 from raftlog.transport.peer.bulk import Bulk
 from raftlog.transport.peer.handshake import Admission

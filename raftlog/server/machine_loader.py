@@ -8,14 +8,14 @@ from pathlib import Path
 
 from raftlog.core.group_list import ListedGroup
 from raftlog.core.topology import machine_name_in
-from raftlog.machine.applying.class_check import check_class, warn_of_mistakes
-from raftlog.machine.applying.isolation import importing_apart
 from raftlog.machine.applying.snapshot_check import check_restorable
 from raftlog.machine.code.sources import import_pinned
-from raftlog.machine.naming import SHORT_NAMES, why_not_importable
-from raftlog.machine.serialization import MachineRefused
+from raftlog.machine.guards.class_check import check_class, warn_of_mistakes
+from raftlog.machine.guards.isolation import importing_apart
+from raftlog.machine.routing.naming import SHORT_NAMES, why_not_importable
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.serialization import MachineRefused
 from raftlog.util.annotations import signature_of
 from raftlog.util.tracebacks import describe_with_line
 from raftlog.util.worker import importing_machine

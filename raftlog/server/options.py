@@ -10,15 +10,15 @@ from raftlog.admin.values import Joining
 from raftlog.core.group_list import ListedGroup
 from raftlog.core.settings import Settings
 from raftlog.core.versions import LEVEL, Versions
-from raftlog.machine.applying.class_check import check_class
 from raftlog.machine.applying.snapshot_check import check_restorable
-from raftlog.machine.naming import default_name, why_invalid_name
-from raftlog.machine.serialization import MachineRefused
+from raftlog.machine.guards.class_check import check_class
+from raftlog.machine.routing.naming import default_name, why_invalid_name
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.values.serialization import MachineRefused
 from raftlog.node.snapshots.retention import Retention
 from raftlog.server.access import Access
 from raftlog.server.address import Address
-from raftlog.server.declared_layouts import why_invalid_layouts
+from raftlog.server.layouts import why_invalid_layouts
 from raftlog.server.machine_loader import check_servable, load_listed_machine
 from raftlog.storage.directory.identity import MAX_NAME_BYTES
 from raftlog.storage.disk import Disk

@@ -13,19 +13,17 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 from raftlog.admin.port import AdminPort, GrpcAdminPort
-from raftlog.core.ids import GroupId
 from raftlog.machine.code.sources import pinned_imports
 from raftlog.node import Node
 from raftlog.node.applying.machine_thread import Runner, ThreadRunner
-from raftlog.node.codes import Codes
-from raftlog.node.fork import Forker, ProcessForker
+from raftlog.node.background.fork import Forker, ProcessForker
+from raftlog.node.background.offload import Offload, ThreadOffload
 from raftlog.node.hash_seeds import HashSeeds
-from raftlog.node.offload import Offload, ThreadOffload
 from raftlog.node.replay import ReplaySnapshotBuilder, SnapshotBuilder
 from raftlog.server.access import Access
-from raftlog.server.build_info import surroundings
 from raftlog.server.handlers.loop import HandlerLoop
 from raftlog.server.options import ServeOptions
+from raftlog.server.runtime.build_info import surroundings
 from raftlog.storage import Disk
 from raftlog.storage.directory.identity import reject_foreign_files
 from raftlog.storage.segments.format import SEGMENT_SIZE
@@ -34,11 +32,10 @@ from raftlog.transport.address import resolve_name
 from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.transport.client.link import Dialer
 from raftlog.transport.tls_reload import OutgoingTls
-from raftlog.upgrade.stored_codes import StoredCodes
-from raftlog.util import hash_seed
 from raftlog.util.clock import Clock
-from raftlog.util.private_files import FOLDER_MODE
-from raftlog.util.process_limits import MemoryUse, memory_use
+from raftlog.util.files.private_files import FOLDER_MODE
+from raftlog.util.process import hash_seed
+from raftlog.util.process.process_limits import MemoryUse, memory_use
 
 T = TypeVar("T")
 _MEASURE_TIMEOUT = 0.5
@@ -91,18 +88,8 @@ class Ports:
         return scratch
 
     def sources_folder(self, folder: Path | None) -> Path | None:
-        """Return the directory against which a changed class is checked. `folder` is the data directory's path."""
+        """Return the directory that keeps the sources of classes. `folder` is the data directory's path."""
         return folder
-
-    def codes(self, folder: Path | None, on_in_force: Callable[[GroupId], object]) -> Codes | None:
-        """Return what identifies classes, and runs earlier code from the data directory at `folder`."""
-        if folder is None:
-            return None
-        options = self._options
-        per_host = [name for item in options.per_host.split(",") if (name := item.strip())]
-        return StoredCodes(
-            folder, options.accepted_codes, on_in_force, release=options.release.strip(), per_host=per_host
-        )
 
     def pinned_imports(self) -> AbstractContextManager[object]:
         """Return a context manager within which editing a class's files changes nothing."""

@@ -16,15 +16,15 @@ from raftlog.node.gc_tuning import GcTuner
 from raftlog.node.membership.removal import Removed
 from raftlog.server.access import BadAccessList
 from raftlog.server.errors import CannotServe
-from raftlog.server.logging_setup import configure_logging, log_event, log_warning
 from raftlog.server.options import ServeOptions
+from raftlog.server.runtime.logging_setup import configure_logging, log_event, log_warning
 from raftlog.server.server import Server
 from raftlog.storage import DiskError, LogDamaged, StorageRefused
 from raftlog.transport.tls import BadTlsFiles
-from raftlog.util.hash_seed import RestartWanted
 from raftlog.util.picklable_error import Portable
-from raftlog.util.process_limits import raise_file_limit
-from raftlog.util.startup import default_sigterm_handler
+from raftlog.util.process.hash_seed import RestartWanted
+from raftlog.util.process.process_limits import raise_file_limit
+from raftlog.util.process.startup import default_sigterm_handler
 from raftlog.util.text import describe_error, error_location
 from raftlog.util.tracebacks import leaf_errors
 from raftlog.util.units import to_seconds

@@ -4,43 +4,42 @@ The server opens the data directory, binds the gRPC, HTTP and front-end ports, a
 `NodeRunner`. A new node first becomes a cluster member through `Enrollment`.
 """
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
+from raftlog.add_ons import offered
 from raftlog.admin import Joining
 from raftlog.admin.bootstrap import plan_initial_cluster
 from raftlog.core.ids import Boot, ClusterId, GroupId, NodeId, Term
 from raftlog.core.membership import Membership
-from raftlog.machine.directory import NoSuchMachine
+from raftlog.machine.routing.directory import NoSuchMachine
 from raftlog.node import Node
 from raftlog.node.applying.machine_thread import Runner, ThreadRunner
 from raftlog.server.address import Address
 from raftlog.server.admin_service import AlreadyInitialised
-from raftlog.server.archive_registry import ArchiveRegistry
 from raftlog.server.context import ServerContext
 from raftlog.server.data_directory import open_directory
 from raftlog.server.enrollment import Enrollment
 from raftlog.server.errors import CannotServe
+from raftlog.server.extension import ServerExtension
 from raftlog.server.front_end import FrontEndPort
 from raftlog.server.grpc.port import GrpcPort
 from raftlog.server.leadership import leading
 from raftlog.server.listener import Listener
+from raftlog.server.monitoring.status import NodeStatus, node_status, status_reply
 from raftlog.server.node_runner import NodeRunner
 from raftlog.server.options import ServeOptions
 from raftlog.server.ports import Ports
 from raftlog.server.services.routing import MachineNotReady, find_machine
-from raftlog.server.splitting.trials import SplitTrials
-from raftlog.server.status import NodeStatus, node_status, status_reply
 from raftlog.storage import Wal
 from raftlog.storage.directory.identity import nested_nodes_warning, nesting_warning
 from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.transport.client.local_link import LocalDialer, ShortcutDialer
 from raftlog.transport.peer.connection_log import OnEvent, ignore
 from raftlog.util.clock import Clock, SystemClock
-from raftlog.util.process_limits import enlarge_thread_stacks
+from raftlog.util.process.process_limits import enlarge_thread_stacks
 from raftlog.util.units import to_seconds
 
 if TYPE_CHECKING:
@@ -231,6 +230,9 @@ class Server:
                 on_event=self._on_event,
                 ports=self._ports,
             )
+            self._context.extensions = self._create_extensions()
+            for extension in self.extensions:
+                await extension.on_directory_opened()
             if (folder := directory.folder) is not None:
                 for warning in filter(None, (nesting_warning(folder), nested_nodes_warning(folder))):
                     self._context.log(warning, level="warning")
@@ -255,7 +257,7 @@ class Server:
             if not self.waiting:  # reading the log may take minutes, so serve status requests meanwhile
                 await self._port.start()
                 wal = await directory.open_log(self._context.start.on_read)
-                await runner.check_class(wal)
+                await runner.check_log(wal)
             # Enter the task group only now, so that the startup errors above are not wrapped in an ExceptionGroup.
             await stack.enter_async_context(self._context.tasks)
             await stack.enter_async_context(self._port.running())
@@ -284,6 +286,9 @@ class Server:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> bool | None:
         return await self._stack.__aexit__(kind, error, trace)
+
+    def _create_extensions(self) -> list[ServerExtension]:
+        return [extension(self._context) for extension in offered("Extension")]
 
     def _create_listener(self) -> Listener:
         """Return the listener. `raftlog.testing.server.SimServer` replaces it, and `_ports`."""
@@ -361,19 +366,9 @@ class Server:
         )
 
     @property
-    def archives(self) -> ArchiveRegistry:
-        """The node's registry of the cluster's archives."""
-        return self._context.directory.archives
-
-    @property
-    def split_trials(self) -> SplitTrials:
-        """The running node's trials of splits."""
-        return self._context.split_trials
-
-    @property
-    def folder(self) -> Path | None:
-        """The path of the data directory, or None on a simulated disk."""
-        return self._context.directory.folder
+    def extensions(self) -> Sequence[ServerExtension]:
+        """The add-ons' parts in this server."""
+        return self._context.extensions
 
     async def initialise(self, cluster_id: ClusterId, membership: Membership) -> NodeId:
         """Make the waiting node a voter of a new cluster, and return the node's id. Idempotent.

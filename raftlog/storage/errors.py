@@ -41,7 +41,11 @@ class Damage(msgspec.Struct, frozen=True):
         return f"{self.file} at byte {self.offset}: {self.reason}{affected}"
 
 
-class LogDamaged(Portable, Exception):
+class DataDamaged(Exception):
+    """Durable data is missing or corrupt, in a data directory or in a copy of its data."""
+
+
+class LogDamaged(Portable, DataDamaged):
     """Synced data is missing or corrupt.
 
     Unlike a torn tail, damage is never silently truncated, and the node does not vote with a damaged log.

@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from raftlog.storage.disk import DiskError
-from raftlog.util.fsync import sync_contents, sync_path
-from raftlog.util.private_files import FILE_MODE, FOLDER_MODE
-from raftlog.util.stray_files import list_folder
+from raftlog.util.files.fsync import sync_contents, sync_path
+from raftlog.util.files.private_files import FILE_MODE, FOLDER_MODE
+from raftlog.util.files.stray_files import list_folder
 
 
 class Journal(Protocol):

@@ -21,9 +21,9 @@ from typing import Any, BinaryIO, Final, TypeVar
 from raftlog.storage.disk import DiskError, DiskFull, NoMoreFiles
 from raftlog.storage.errors import StorageRefused
 from raftlog.storage.journal import LocalJournal
-from raftlog.util.fsync import sync_contents, sync_file, sync_path
-from raftlog.util.private_files import FILE_MODE, FOLDER_MODE, make_private, private_opener
-from raftlog.util.stray_files import is_stray
+from raftlog.util.files.fsync import sync_contents, sync_file, sync_path
+from raftlog.util.files.private_files import FILE_MODE, FOLDER_MODE, make_private, private_opener
+from raftlog.util.files.stray_files import is_stray
 
 IDENTITY: Final = "identity"
 LOCK: Final = "lock"

@@ -6,12 +6,12 @@ from msgspec.structs import replace
 
 from raftlog.core.deployment import Code
 from raftlog.core.ids import GroupId, Index
+from raftlog.deploy.codes import Helper, LocalHelper
+from raftlog.deploy.taking_over.old_state import Setup
 from raftlog.machine.applying.faults import OldCodeUnusable
-from raftlog.machine.approvals import Approved, approved_by
 from raftlog.machine.code.sources import code_of
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.taking_over.old_state import Setup
-from raftlog.node.codes import Helper, LocalHelper
+from raftlog.machine.stored_values.approvals import Approved, approved_by
 from raftlog.testing.offload import InlineOffload
 
 

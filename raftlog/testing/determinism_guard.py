@@ -35,9 +35,8 @@ _OBSERVERS = frozenset(
 """Modules whose use of clocks does not affect a simulation, such as logging, test runners and debuggers."""
 
 _SCRATCH_FILES = frozenset(
-    f"raftlog.sqlite.{name}"
-    for name in ("authorizer", "database", "query_watch", "statements", "transactions")
-) | {"raftlog.machine.saving.database_file"}
+    f"raftlog.sql.{name}" for name in ("authorizer", "database", "query_watch", "statements", "transactions")
+) | {"raftlog.sql.database_file"}
 """Modules that get a frozen clock and zeros as entropy, which they use only to time queries and name scratch files."""
 
 _PASSED_THROUGH = {__name__, "raftlog.machine.sandbox", "random", "secrets", "tempfile", "uuid"}

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from raftlog.archive.errors import FileMissing
+from raftlog.recovery.archive.errors import FileMissing
 
 
 class MemoryStore:

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from typing import TypeVar
 
 from raftlog.node.applying.machine_thread import Runner
-from raftlog.node.offload import Threads
+from raftlog.node.background.offload import Threads
 
 T = TypeVar("T")
 Piece = TypeVar("Piece")

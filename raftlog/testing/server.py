@@ -11,21 +11,24 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
+from raftlog.add_ons import offered
 from raftlog.admin.methods import AdminMethod
 from raftlog.admin.port import AdminPort, Forbidden, error_for_status
 from raftlog.core.group_list import ListedGroup
-from raftlog.core.ids import ClusterId, GroupId
+from raftlog.core.ids import ClusterId
+from raftlog.deploy.codes import Codes
+from raftlog.deploy.extension import Deploy
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
-from raftlog.node.codes import Codes
+from raftlog.node.background.offload import Offload
 from raftlog.node.hash_seeds import HashSeeds
-from raftlog.node.offload import Offload
 from raftlog.node.replay import SnapshotBuilder
 from raftlog.server.access import Access, Caller, Permit
 from raftlog.server.access.grpc_guard import ROLES
 from raftlog.server.address import Address
 from raftlog.server.admin_service import Administration, OperatorService, answer_operator
 from raftlog.server.context import ServerContext
+from raftlog.server.extension import ServerExtension
 from raftlog.server.grpc.log_service import LOG, status_for_error
 from raftlog.server.listener import Listener, node_hosts
 from raftlog.server.options import ServeOptions
@@ -45,7 +48,7 @@ from raftlog.transport.peer.connection_log import OnEvent, ignore
 from raftlog.transport.peer.handshake import NO_CLUSTER, Admission, WireIdentity
 from raftlog.transport.tls_reload import OutgoingTls
 from raftlog.util.clock import Clock
-from raftlog.util.process_limits import MemoryUse
+from raftlog.util.process.process_limits import MemoryUse
 
 T = TypeVar("T")
 _CLOSE_SECONDS = 1.0
@@ -100,9 +103,6 @@ class SimPorts(Ports):
 
     def scratch(self, folder: Path | None) -> Path | None:
         return self.scratch_folder
-
-    def codes(self, folder: Path | None, on_in_force: Callable[[GroupId], object]) -> Codes:
-        return self.declared_codes
 
     def pinned_imports(self) -> AbstractContextManager[object]:
         return nullcontext()
@@ -185,6 +185,10 @@ class SimServer(Server):
         """End the node at once, as a kill does. The caller also crashes the host, and cancels the server's task."""
         if self._runner is not None:
             self._runner.abort()
+
+    def _create_extensions(self) -> list[ServerExtension]:
+        context, codes = self._context, self._sim_ports.declared_codes
+        return [Deploy(context, codes) if kind is Deploy else kind(context) for kind in offered("Extension")]
 
     def _create_listener(self) -> Listener:
         return SimListener(self._context, self, self._sim_ports)

@@ -5,7 +5,7 @@ import grpc.aio
 from raftlog.transport.limits import TransportLimits
 from raftlog.transport.tls_grpc import HANDSHAKE_SECONDS
 from raftlog.transport.tls_reload import OutgoingTls
-from raftlog.util.fork_safety import check_grpc
+from raftlog.util.process.fork_safety import check_grpc
 
 _KEEPALIVE_MS = 5_000
 _KEEPALIVE_TIMEOUT_MS = 2_500

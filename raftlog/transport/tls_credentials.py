@@ -12,7 +12,7 @@ from raftlog.transport.address import normalize_host
 from raftlog.transport.grpc_errors import end_reason
 from raftlog.transport.tls import BadTlsFiles, TlsFiles
 from raftlog.transport.tls_grpc import CertificateNotReplaced, CertificateUnusable, GrpcCertificate
-from raftlog.util.file_watcher import WatchedFiles
+from raftlog.util.files.file_watcher import WatchedFiles
 
 _TRIAL_HOST = "127.0.0.1"
 _TRIAL_SECONDS = 5.0

@@ -11,7 +11,7 @@ import grpc
 from raftlog.transport.tls import BadTlsFiles, TlsFiles
 from raftlog.transport.tls_credentials import NodeCredentials
 from raftlog.transport.tls_grpc import GrpcCertificate
-from raftlog.util.file_watcher import WatchedFiles
+from raftlog.util.files.file_watcher import WatchedFiles
 
 
 class OutgoingTls(Protocol):

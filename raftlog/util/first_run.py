@@ -1,8 +1,9 @@
 """Marks the one run of a command, query or handler that a developer should see.
 
 A command runs on every node, and again in every replay. Its *first run* is the one on the leader that has appended
-its entry. Queries and handlers run on one node, so each of their runs is a first run. `raftlog.server.terminal` shows
-what first runs print, and opens their breakpoints. In a process without an `Observer`, the marks do nothing.
+its entry. Queries and handlers run on one node, so each of their runs is a first run.
+`raftlog.server.runtime.terminal` shows what first runs print, and opens their breakpoints. In a process without an
+`Observer`, the marks do nothing.
 """
 
 import os

@@ -15,14 +15,21 @@ from raftlog.past.levels import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5
 from statemachines.conversions import LogTime, Milliseconds, converting
 from statemachines.kv import arguments
 from statemachines.kv.events import BulkDeleted, Changed
-from statemachines.kv.history import Bounds, BulkDeletion, History, Write, snapshot_records
-from statemachines.kv.index import LiveItems, cut_keys, cut_prefix
-from statemachines.kv.operations import ITEM_OVERHEAD, KEY_OVERHEAD, DryRun, add_to_number, holds, stored_size
-from statemachines.kv.paging import count_keys, first_page, walk_folder
-from statemachines.kv.past import PastReader
 from statemachines.kv.previews import digest_keys, digest_rollback
 from statemachines.kv.sharding import merge_listings, merge_pages, reject_lease, shard_keys, tagged_prefix
-from statemachines.kv.snapshot import (
+from statemachines.kv.state.history import Bounds, BulkDeletion, History, Write, snapshot_records
+from statemachines.kv.state.index import LiveItems, cut_keys, cut_prefix
+from statemachines.kv.state.operations import (
+    ITEM_OVERHEAD,
+    KEY_OVERHEAD,
+    DryRun,
+    add_to_number,
+    holds,
+    stored_size,
+)
+from statemachines.kv.state.paging import count_keys, first_page, walk_folder
+from statemachines.kv.state.past import PastReader
+from statemachines.kv.state.snapshot import (
     CHUNK_BYTES,
     TIMES_IN_CHUNK,
     BacklogRecord,

@@ -25,7 +25,7 @@ from statemachines.sql.subscribers import (
     layout_id,
     old_and_new_columns,
 )
-from statemachines.sql.transaction_steps import GUARDED_ROWS_LEVEL
+from statemachines.sql.transactions.transaction_steps import GUARDED_ROWS_LEVEL
 from statemachines.sql.values import quoted
 from statemachines.sql.write_graph import BlindSpots, WriteGraph, is_capture_exact
 
@@ -39,7 +39,7 @@ WAIT_SECONDS = 5.0
 class ChangeRecorder:
     """Keeps the triggers of one database up to date, and tracks the subscribers that wait for changes.
 
-    Implements `raftlog.sqlite.statements.Recorder`.
+    Implements `raftlog.sql.statements.Recorder`.
     """
 
     table = "raftlog_subscribers"

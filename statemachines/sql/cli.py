@@ -28,7 +28,7 @@ from statemachines.sql.csv_output import CsvPrinter
 from statemachines.sql.dump import CannotDump, dump_file, read_script
 from statemachines.sql.script_runner import ScriptRunner, StatementRejected
 from statemachines.sql.subscribers import INTERNAL_TABLES
-from statemachines.sql.transaction_steps import CHANGE_VERBS
+from statemachines.sql.transactions.transaction_steps import CHANGE_VERBS
 
 _HELP = """\
 select ...;                     a statement ends with a semicolon, and may have several lines

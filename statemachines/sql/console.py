@@ -10,7 +10,7 @@ from raftlog.extend import SqlScript, SqlStatement
 from statemachines.sql.errors import Writes
 from statemachines.sql.machine import Rows, Sql, Statement
 from statemachines.sql.subscribers import INTERNAL_TABLES
-from statemachines.sql.transaction_steps import Step, StepAnswer, Transaction
+from statemachines.sql.transactions.transaction_steps import Step, StepAnswer, Transaction
 from statemachines.sql.values import Blob, Value, quoted
 
 _ROWS = 50

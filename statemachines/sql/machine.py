@@ -25,9 +25,9 @@ from raftlog.past.levels import RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0
 from statemachines.sql.cdc import FollowedTables
 from statemachines.sql.errors import Locked, NotLeading, Outdated, SqlError, StepsNeeded, Writes
 from statemachines.sql.link_commands import LinkedTables
-from statemachines.sql.open_transactions import OpenTransactions
 from statemachines.sql.subscribers import INTERNAL_TABLES
-from statemachines.sql.transaction_steps import (
+from statemachines.sql.transactions.open_transactions import OpenTransactions
+from statemachines.sql.transactions.transaction_steps import (
     GUARDED_ROWS_LEVEL,
     Step,
     StepAnswer,
@@ -35,8 +35,8 @@ from statemachines.sql.transaction_steps import (
     StepRunner,
     Transaction,
 )
+from statemachines.sql.transactions.write_admission import Commit, decode_call, may_conflict
 from statemachines.sql.values import MOST_BYTES, Value, from_sqlite, quoted, row_bytes, to_sqlite
-from statemachines.sql.write_admission import Commit, decode_call, may_conflict
 from statemachines.sql.write_check import is_costly, may_be_costly
 
 _PART_LIFETIME_MICROSECONDS = 3_600_000_000

@@ -45,7 +45,7 @@ from raftlog import FrontEndNode, HttpRefused, Level, parse_duration
 from raftlog.extend import NotText, SqlScript, SqlStatement, decode_text
 from statemachines.sql import Blob, Rows, Sql, SqlError, Statement, Value
 from statemachines.sql.dump import dump_file, read_script, rewrite_virtual_tables
-from statemachines.sql.transaction_steps import parse_foreign_keys
+from statemachines.sql.transactions.transaction_steps import parse_foreign_keys
 
 Handler = Callable[[FrontEndNode, web.Request], Awaitable[web.Response]]
 Run = Callable[[FrontEndNode, web.Request, list[Statement]], Awaitable[list[Rows | str]]]

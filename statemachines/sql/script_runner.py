@@ -16,7 +16,7 @@ from raftlog.extend import BlockingCalls, SqlScript, SqlStatement
 from statemachines.sql import Rows, Sql, SqlError, Statement
 from statemachines.sql.dump import CannotDump, rewrite_virtual_tables, verb_and_table
 from statemachines.sql.errors import HEADER_PRAGMA_REJECTED
-from statemachines.sql.transaction_steps import CHANGE_VERBS
+from statemachines.sql.transactions.transaction_steps import CHANGE_VERBS
 
 _READ_VERBS = ("select", "values", "explain", "pragma")
 _QUERY_REJECTED = "a query must not change anything"

@@ -18,7 +18,7 @@ from statemachines.sql import dbapi
 from statemachines.sql.dbapi import Connection, Cursor
 from statemachines.sql.dbapi.locking import CANCELLATION, Cancellation
 from statemachines.sql.sqlalchemy_dialect import RaftlogDialect
-from statemachines.sql.transaction_steps import Step, StepAnswer
+from statemachines.sql.transactions.transaction_steps import Step, StepAnswer
 
 
 def _can_await() -> bool:

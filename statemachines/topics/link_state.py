@@ -23,8 +23,8 @@ import msgspec
 
 from raftlog import Context
 from raftlog.past.levels import RELEASE_0_3
-from statemachines.topics.batch import check_batch
 from statemachines.topics.errors import Code, TopicsError
+from statemachines.topics.partitions.batch import check_batch
 from statemachines.topics.settings import SPREAD
 from statemachines.topics.topic import Topic
 

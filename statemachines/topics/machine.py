@@ -20,8 +20,6 @@ from raftlog.extend import AttachedMatch, CheckpointAt, LogClock
 from raftlog.past.levels import RELEASE_0_3, RELEASE_0_5, RELEASE_0_6
 from statemachines.conversions import Timestamp
 from statemachines.topics import snapshot
-from statemachines.topics.append_buffer import RecordFolder
-from statemachines.topics.batch import check_batch
 from statemachines.topics.consumer_groups import Committed, Group, Joining, Phase, Reader, Standing
 from statemachines.topics.cut_matching import Summary, match_record_group
 from statemachines.topics.errors import Code, TopicsError
@@ -47,8 +45,10 @@ from statemachines.topics.outboxes import (
     group_subject,
     offset_subject,
 )
-from statemachines.topics.partition import Partition
-from statemachines.topics.producers import DeletedNames
+from statemachines.topics.partitions.append_buffer import RecordFolder
+from statemachines.topics.partitions.batch import check_batch
+from statemachines.topics.partitions.partition import Partition
+from statemachines.topics.partitions.producers import DeletedNames
 from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.settings import (
     SPREAD,
@@ -143,7 +143,7 @@ class Topics(Machine):
 
     version = 3
     tcp_front_end = "statemachines.topics.kafka:FrontEnd"
-    console_view = "statemachines.topics.console:view"
+    console_view = "statemachines.topics.pages.console:view"
     part_roles = "statemachines.topics.roles:part_roles"
     commands_only_for_nodes: ClassVar[tuple[str, ...]] = (
         "announce_leader",

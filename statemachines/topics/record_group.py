@@ -9,8 +9,6 @@ from raftlog import Context, Machine, SharedFile, command, query
 from raftlog.extend import CheckpointAt, LogClock
 from statemachines.conversions import Timestamp
 from statemachines.topics import snapshot
-from statemachines.topics.append_buffer import RecordFolder
-from statemachines.topics.batch import check_batch, encode_marker
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.instructions import (
     Admit,
@@ -26,7 +24,9 @@ from statemachines.topics.instructions import (
     Reset,
 )
 from statemachines.topics.messages import Part, PartitionView, ProducerView, Read
-from statemachines.topics.partition import Partition
+from statemachines.topics.partitions.append_buffer import RecordFolder
+from statemachines.topics.partitions.batch import check_batch, encode_marker
+from statemachines.topics.partitions.partition import Partition
 from statemachines.topics.store import TopicStore
 from statemachines.topics.topic import Topic
 from statemachines.topics.transactions import FENCED_EPOCH, TopicPartition
@@ -47,7 +47,7 @@ class RecordGroup(Machine):
         (read,) = await group.call(RecordGroup.read, [Part("orders", 0, 0, 65_536)], 65_536)
     """
 
-    console_view = "statemachines.topics.console:record_group_view"
+    console_view = "statemachines.topics.pages.console:record_group_view"
     part_roles = "statemachines.topics.roles:part_roles"
     commands_only_for_nodes: ClassVar[tuple[str, ...]] = ("follow",)
 

@@ -16,9 +16,9 @@ from statemachines.topics.instructions import Inbox
 from statemachines.topics.link_state import SavedLinks
 from statemachines.topics.messages import Broker
 from statemachines.topics.outboxes import SavedOutboxes
-from statemachines.topics.partition import PartitionState
-from statemachines.topics.producers import DeletedNames
-from statemachines.topics.segments import Extent, Segment
+from statemachines.topics.partitions.partition import PartitionState
+from statemachines.topics.partitions.producers import DeletedNames
+from statemachines.topics.partitions.segments import Extent, Segment
 from statemachines.topics.topic import Topic
 from statemachines.topics.transactions import Transaction
 

@@ -8,12 +8,12 @@ from raftlog import Context
 from raftlog.extend import LogClock
 from raftlog.past.levels import RELEASE_0_5
 from statemachines.topics import snapshot
-from statemachines.topics.append_buffer import FILE_BYTES, RecordFolder
-from statemachines.topics.compaction import CompactionProcess
 from statemachines.topics.errors import Code, TopicsError
-from statemachines.topics.fetch import ReadPlan, run_reads
 from statemachines.topics.messages import Part, ProducerView, Read
-from statemachines.topics.partition import Partition
+from statemachines.topics.partitions.append_buffer import FILE_BYTES, RecordFolder
+from statemachines.topics.partitions.compaction import CompactionProcess
+from statemachines.topics.partitions.fetch import ReadPlan, run_reads
+from statemachines.topics.partitions.partition import Partition
 from statemachines.topics.settings import max_batch_bytes
 from statemachines.topics.topic import Topic
 

@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator
 
-from statemachines.topics.batch import Batch
-from statemachines.topics.compaction import CompactionJob
-from statemachines.topics.partition import Compacted, Partition
+from statemachines.topics.partitions.batch import Batch
+from statemachines.topics.partitions.compaction import CompactionJob
+from statemachines.topics.partitions.partition import Compacted, Partition
 from statemachines.topics.settings import DEFAULTS, MIN_SEGMENT_BYTES, split_list
 
 

@@ -12,11 +12,11 @@ import msgspec
 
 from raftlog import Context
 from raftlog.past.levels import RELEASE_0_5
-from statemachines.topics.batch import Batch, encode_marker
 from statemachines.topics.consumer_groups import Committed, Group
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.ids import IdSource
 from statemachines.topics.outboxes import Outboxes, group_subject, offset_subject, transaction_subject
+from statemachines.topics.partitions.batch import Batch, encode_marker
 from statemachines.topics.topic import Topic
 
 MAX_TIMEOUT_MS = 900_000

@@ -13,9 +13,9 @@ from typing import TypeVar
 import pytest
 
 from raftlog.admin import Operator, StatusReply
-from raftlog.admin.status import cluster_problem, cluster_warnings
+from raftlog.admin.reports.status import cluster_problem, cluster_warnings
 from raftlog.client.cluster_file import LOCALHOST, reserve_ports
-from raftlog.util import hash_seed
+from raftlog.util.process import hash_seed
 from tests.compatibility.releases import THIS_RELEASE, Release, extract_previous_release
 from tests.compatibility.upgrade_load import LEDGER, ROUND, SHARDED_LEDGER, VERIFIED
 from tests.support import ROOT

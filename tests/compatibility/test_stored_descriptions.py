@@ -9,9 +9,9 @@ import pydantic
 from xxhash import xxh32_hexdigest
 
 from raftlog import Machine, command
+from raftlog.deploy.comparing.schema import schema_of
 from raftlog.machine.code.stored_names import stored_names
-from raftlog.machine.command_catalog import encode_catalog
-from raftlog.upgrade.schema import schema_of
+from raftlog.machine.releases.command_catalog import encode_catalog
 
 
 class Way(enum.Enum):

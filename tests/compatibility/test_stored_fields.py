@@ -8,30 +8,30 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftlog.admin.backup.format import HEADER_PREFIX, Header
-from raftlog.admin.backup.reader import check_backup
-from raftlog.admin.backup.writer import BackupWriter
 from raftlog.core.ids import META_GROUP
-from tests.raftlog.admin.backup import samples
+from raftlog.recovery.backup.format import HEADER_PREFIX, Header
+from raftlog.recovery.backup.reader import check_backup
+from raftlog.recovery.backup.writer import BackupWriter
+from tests.raftlog.recovery.backup import samples
 from tests.support import ROOT
 
 STORED = """
-    raftlog.admin.backup.format:Header raftlog.archive.files.format:Identity raftlog.archive.files.format:Batch
-    raftlog.archive.files.format:Checkpoint raftlog.archive.files.format:SnapshotInfo raftlog.archive.files.format:Mark
+    raftlog.recovery.backup.format:Header raftlog.recovery.archive.files.format:Identity
+    raftlog.recovery.archive.files.format:Batch raftlog.recovery.archive.files.format:Checkpoint
+    raftlog.recovery.archive.files.format:SnapshotInfo raftlog.recovery.archive.files.format:Mark
     raftlog.client.cluster_file:ClusterFile raftlog.core.entry:Command raftlog.core.entry:AuthenticatedCommand
     raftlog.machine.builtin.idempotency:_Chunk raftlog.machine.saving.stream_format:SnapshotHead
     raftlog.machine.builtin.sessions:_Row raftlog.machine.builtin.sessions:_OwnedRow
     raftlog.machine.builtin.timer_table:_Chunk raftlog.machine.builtin.shard_identity:_Chunk
-    raftlog.machine.builtin.secret_table:_Chunk
-    raftlog.machine.builtin.outbox:_Chunk raftlog.core.deployment:Record raftlog.core.deployment:Switch
-    raftlog.server.archive_registry:_Stored raftlog.storage.directory.new_addresses:NewAddresses
-    raftlog.machine.atomic.table_stream:TableHead raftlog.machine.atomic.table_stream:_SavedIndex
-    raftlog.machine.atomic.rows:Packed raftlog.machine.atomic.rows:Record raftlog.machine.atomic.index_base:Slots
-    raftlog.server.splitting.trials:_Stored
-    raftlog.storage.directory.restored:Restored raftlog.storage.directory.skipped_commands:_Skipped
+    raftlog.machine.builtin.secret_table:_Chunk raftlog.machine.builtin.outbox:_Chunk raftlog.core.deployment:Record
+    raftlog.core.deployment:Switch raftlog.recovery.archive_registry:_Stored
+    raftlog.storage.directory.new_addresses:NewAddresses raftlog.machine.atomic.table_stream:TableHead
+    raftlog.machine.atomic.table_stream:_SavedIndex raftlog.machine.atomic.records.rows:Packed
+    raftlog.machine.atomic.records.rows:Record raftlog.machine.atomic.records.index_base:Slots
+    raftlog.shards.trials.trials:_Stored raftlog.storage.directory.restored:Restored raftlog.storage.directory.skipped_commands:_Skipped
     raftlog.storage.result_log:Header raftlog.storage.result_log:StateRecord raftlog.storage.result_log:_Entries
     raftlog.storage.events.format:EventFileHead raftlog.storage.snapshots.manifest:Manifest
-    statemachines.kv.snapshot:Record statemachines.lock:Lock
+    statemachines.kv.state.snapshot:Record statemachines.lock:Lock
     statemachines.lock:EndedSession statemachines.lock:Resource statemachines.queue:Item statemachines.queue:Claim
     statemachines.topics.snapshot:Head
 """
@@ -69,7 +69,7 @@ def test_the_stored_fields_are_those_of_the_list() -> None:
 def test_both_formats_of_a_backup_are_read(tmp_path: Path, monkeypatch, version: int) -> None:
     manifest, parts = samples.state(META_GROUP, 1)
     header = Header(cluster=samples.CLUSTER, taken_at=0, release="9", groups=(META_GROUP,))
-    monkeypatch.setattr("raftlog.admin.backup.format.FORMAT", version)
+    monkeypatch.setattr("raftlog.recovery.backup.format.FORMAT", version)
     with BackupWriter(file := tmp_path / "backup", header) as writer:
         writer.add_manifest(manifest)
         for number, part in enumerate(parts, start=1):

@@ -26,11 +26,11 @@ from raftlog.machine.builtin.idempotency import key_alias, key_fields
 from raftlog.machine.builtin.outbox import Declaration, Outbox, outbox_command
 from raftlog.machine.builtin.shard_identity import SHARD_IDENTITY, ShardIdentity
 from raftlog.machine.builtin.timer_table import TICK, command_to_fire
-from raftlog.machine.dividing.children import Division
 from raftlog.machine.event import Position
 from raftlog.machine.seal import SealAction, SealChange
 from raftlog.machine.state_machine import GROUPS, MACHINE
 from raftlog.past.levels import RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6
+from raftlog.shards.dividing.children import Division
 from tests.support.logs import Log, numbered, open_session, opening, sessionless
 
 LEVELS = (1, RELEASE_0_1, RELEASE_0_2, RELEASE_0_3, RELEASE_0_4, RELEASE_0_5, RELEASE_0_6, LEVEL)

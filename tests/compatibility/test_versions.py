@@ -14,14 +14,14 @@ import pytest
 import xxhash
 
 from raftlog.admin import local_cluster
-from raftlog.admin.backup import format as backup
-from raftlog.admin.backup.reader import BackupReader
 from raftlog.client.cluster_file import ClusterFailed, ClusterFile
 from raftlog.core.entry import CommandId
 from raftlog.core.ids import META_GROUP, Boot, ClusterId, EntryId, NodeId
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.saving import stream_format as stream
-from raftlog.node.watch_memory import WatchMemory
+from raftlog.node.applying.watch_memory import WatchMemory
+from raftlog.recovery.backup import format as backup
+from raftlog.recovery.backup.reader import BackupReader
 from raftlog.server.services import Service
 from raftlog.storage import DirectoryIdentity, StorageRefused, Wal, load_or_create, result_log
 from raftlog.storage.directory import group_list, new_addresses, restored, skipped_commands
@@ -34,7 +34,7 @@ from raftlog.transport.client.frames import ClientFrame, encode_client_frame
 from raftlog.transport.limits import Lane
 from raftlog.transport.peer import handshake
 from statemachines.counter import Counter
-from tests.raftlog.admin.backup import samples
+from tests.raftlog.recovery.backup import samples
 from tests.raftlog.server.services.memory_link import MemoryConnection
 from tests.raftlog.storage.disks import open_log
 from tests.raftlog.storage.tracked_storage import FixedClock
@@ -57,7 +57,7 @@ VERSIONS = {
         f"{group_list.FORMAT}; 2 with placement; 3 with splits or attached groups"
     ),
     "raftlog/machine/saving/stream_format.py": f"{stream.FORMAT}; {stream.WITH_FILES} with separate files",
-    "raftlog/admin/backup/format.py": backup.FORMAT,
+    "raftlog/recovery/backup/format.py": backup.FORMAT,
     "raftlog/client/cluster_file.py": local_cluster.FORMAT,
     "proto/raftlog/pb/raft.proto": f"protocol {handshake.PROTOCOL_VERSION}",
     "proto/raftlog/pb/client.proto": f"protocol {frames.PROTOCOL_VERSION}",

@@ -3,7 +3,7 @@
 import re
 from typing import Any
 
-from raftlog.cli.commands.docs import find_section
+from raftlog.cli.commands.develop.docs import find_section
 from tests.support import ROOT
 
 

@@ -10,7 +10,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from random import Random
 
-from raftlog.cli.commands.docs import Page
+from raftlog.cli.commands.develop.docs import Page
 from tests.support import ROOT
 from tests.support.preloading import shell_path
 from tests.support.processes import TIMEOUT

@@ -53,7 +53,7 @@ def states(world: SimulatedCluster) -> set[tuple[object, ...]]:
     """What the machines hold, how they came to it, and whether anybody is fenced."""
     found = set()
     for host in world.hosts:
-        applier = node_of(host)._replicas[0].applier
+        applier = node_of(host).replicas[0].applier
         machine = applier.machine
         content = b"".join(machine.write(machine.capture()))
         found.add(

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 import yaml
 
-from raftlog.cli.commands import check_release
 from raftlog.cli.commands.serve import command
 from raftlog.cli.exit_codes import Exit
+from raftlog.deploy.commands import check_release
 from raftlog.server import ServeOptions
 from raftlog.server.http_app import probe_routes
 from statemachines.kv import KeyValue

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.cli.commands.docs import LINK, find_page, pages
+from raftlog.cli.commands.develop.docs import LINK, find_page, pages
 from raftlog.cli.reference import MODULE_ROW
 from tests.docs.pages import blocks
 from tests.support import ROOT

@@ -2,7 +2,7 @@
 
 import re
 
-from raftlog.cli.commands.docs import find_page
+from raftlog.cli.commands.develop.docs import find_page
 from raftlog.core.settings import Settings
 from raftlog.machine import event
 from raftlog.machine.builtin.sessions import SessionLimits

@@ -1,6 +1,6 @@
 """The examples of point-in-time recovery in docs/archive.md work.
 
-tests/raftlog/archive/test_real_clusters.py follows the section "Undo one command".
+tests/raftlog/recovery/archive/test_real_clusters.py follows the section "Undo one command".
 """
 
 import sys

@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from raftlog.server.internal_errors import STRICT_VARIABLE
+from raftlog.server.runtime.internal_errors import STRICT_VARIABLE
 from tests.docs.pages import python_blocks
 from tests.docs.reader import follow
 from tests.raftlog.server.http.support import fetch

@@ -14,8 +14,6 @@ import msgspec
 import pytest
 import xxhash
 
-from raftlog.admin.backup.format import BackupDamaged, BackupRefused
-from raftlog.admin.backup.reader import check_backup
 from raftlog.client.cluster_file import ClusterFailed, ClusterFile
 from raftlog.core.entry import Command, EntryKind, create_entry, decode_commands, encode_commands
 from raftlog.core.ids import Boot, ClusterId, EntryId, GroupId, NodeId, RequestId
@@ -25,6 +23,8 @@ from raftlog.core.persistent_state import HardState, SnapshotMeta
 from raftlog.machine.event import Emitted, Position
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.saving.stream_format import SnapshotRefused, StreamReader
+from raftlog.recovery.backup.format import BackupDamaged, BackupRefused
+from raftlog.recovery.backup.reader import check_backup
 from raftlog.storage import LogDamaged, StorageRefused
 from raftlog.storage.events.format import (
     EventFileHead,
@@ -53,7 +53,7 @@ from raftlog.transport.peer import codec, port
 from raftlog.transport.peer.bulk import PieceWanted
 from raftlog.transport.peer.handshake import Hello, Welcome
 from raftlog.transport.struct_codec import BadFrame
-from tests.raftlog.admin.backup.samples import MEMBERS, state, write
+from tests.raftlog.recovery.backup.samples import MEMBERS, state, write
 
 G0, NODE, CLUSTER = GroupId(0), NodeId(7), ClusterId(9)
 ROUNDS = 300

@@ -37,7 +37,7 @@ def modules_after(statement: str) -> set[str]:
             "import raftlog.cli.commands.serve, raftlog.server.http_listener",
             "rich aiohttp cryptography raftlog.client.client raftlog.past.mistyped_fields",
         ),
-        ("import raftlog.cli.commands.cluster", "raftlog.node.replica raftlog.client.client"),
+        ("import raftlog.cli.commands.develop.cluster", "raftlog.node.replica raftlog.client.client"),
         ("from raftlog.cli import app; app.run(['--help'])", "asyncio msgspec raftlog.machine statemachines"),
     ],
 )
@@ -77,7 +77,7 @@ def test_a_ready_made_class_with_deferred_tables_behaves_like_any_other() -> Non
 @pytest.mark.medium
 def test_deferring_changes_no_call_of_any_ready_made_class() -> None:
     describe = (
-        "from raftlog.machine.naming import SHORT_NAMES\n"
+        "from raftlog.machine.routing.naming import SHORT_NAMES\n"
         "from pkgutil import resolve_name\n"
         "for machine in map(resolve_name, SHORT_NAMES.values()):\n"
         "    for call in (*machine._commands.calls.values(), *machine._queries.calls.values()):\n"

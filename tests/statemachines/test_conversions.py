@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from raftlog import Context, Machine, command, encode_call
-from raftlog.machine.json_calls import read_arguments
-from raftlog.machine.json_form import BadJson, form_of, read_word
+from raftlog.machine.as_json.json_calls import read_arguments
+from raftlog.machine.as_json.json_form import BadJson, form_of, read_word
 from raftlog.machine.result import Kind
 from statemachines.kv import Changed, Entry, Got, HistoryLimits, IfValue, Item, KeyValue, Put, Ttl, Versioned
 from statemachines.lock import Locks

@@ -37,9 +37,10 @@ from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.node import Node
 from raftlog.node.replay import SnapshotBuilder
 from raftlog.node.snapshots.retention import Retention
+from raftlog.recovery.archive_registry import ArchiveRegistry
+from raftlog.recovery.extension import Recovery
 from raftlog.server import load_machine
 from raftlog.server.address import Address
-from raftlog.server.archive_registry import ArchiveRegistry
 from raftlog.storage import DirectoryIdentity, DiskError, Wal
 from raftlog.storage.directory.restored import load_restored
 from raftlog.storage.directory.skipped_commands import save_skipped
@@ -284,7 +285,7 @@ class Host:
     @property
     def archives(self) -> ArchiveRegistry:
         """The node's registry of archives."""
-        return self.server.archives
+        return next(each for each in self.server.extensions if isinstance(each, Recovery)).archives
 
     async def crash(self) -> None:
         """Lose power: unsynced data survives or is lost at random, and connections are not closed."""
@@ -452,7 +453,7 @@ def node_of(host: Host) -> Node:
 
 def machine_of(host: Host) -> Any:
     """Return the current state machine of a host's first group."""
-    return node_of(host)._replicas[META_GROUP].applier.machine
+    return node_of(host).replicas[META_GROUP].applier.machine
 
 
 def kinds(results: Sequence[Result]) -> set[Kind]:

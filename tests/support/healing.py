@@ -11,11 +11,12 @@ from typing import Any
 from raftlog.admin import Operator
 from raftlog.admin.bootstrap import InitialCluster
 from raftlog.admin.members import Members
-from raftlog.admin.redundancy import Redundancy
-from raftlog.admin.status import cluster_statuses
+from raftlog.admin.reports.redundancy import Redundancy
+from raftlog.admin.reports.status import cluster_statuses
 from raftlog.client import Client
 from raftlog.machine.call_errors import CallError
 from raftlog.server import Address
+from raftlog.shards.extension import Shards
 from raftlog.testing.admin_port import SimAdminPort
 from raftlog.testing.client_link import SimDialer
 from raftlog.testing.clock import SimClock
@@ -105,7 +106,9 @@ class HealingCluster:
         async def is_added() -> bool:
             try:
                 node = next(iter(self.servers.values())).node
-                return await node.placer.add("kv", "statemachines.kv:KeyValue", KeyValue, shards=shards)
+                return await node.extension(Shards).placer.add(
+                    "kv", "statemachines.kv:KeyValue", KeyValue, shards=shards
+                )
             except CallError:
                 return False
 

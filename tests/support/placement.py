@@ -5,14 +5,15 @@ from collections import Counter
 from msgspec.structs import replace
 
 from raftlog.admin.members import Members
+from raftlog.admin.placement_status import PlacementStatus
 from raftlog.core.group_list import GroupList
 from raftlog.core.membership_change import AddLearner
 from raftlog.core.placement import PlacementChange
 from raftlog.core.split import Split, running_split
 from raftlog.machine.call_errors import CallError
-from raftlog.machine.naming import spec_of_class
 from raftlog.machine.result import Kind
-from raftlog.node.placement.status import PlacementStatus
+from raftlog.machine.routing.naming import spec_of_class
+from raftlog.shards.extension import Shards
 from tests.support.cluster import (
     Host,
     SimulatedCluster,
@@ -32,7 +33,9 @@ async def add_placed(world: SimulatedCluster, name: str, machine: type, *, shard
     await until(lambda: leader_of(world).node.status().membership.versions.level == world.level)
     first = await _at_leader(
         world,
-        lambda node: node.placer.add(name, spec_of_class(machine), machine, shards=shards, replicas=replicas),
+        lambda node: node.extension(Shards).placer.add(
+            name, spec_of_class(machine), machine, shards=shards, replicas=replicas
+        ),
     )
     groups = list(range(first, first + (shards or 1)))
     await until(lambda: all(group_leader(world, group) for group in groups), interval=0.1)
@@ -46,7 +49,9 @@ async def add_attached(
     await until(lambda: leader_of(world).node.status().membership.versions.level == world.level)
     await _at_leader(
         world,
-        lambda node: node.placer.attach(name, spec_of_class(machine), machine, count, replicas=replicas),
+        lambda node: node.extension(Shards).placer.attach(
+            name, spec_of_class(machine), machine, count, replicas=replicas
+        ),
     )
     groups = [group.id for group in group_list(world).attached_to(name)]
     await until(lambda: all(group_leader(world, group) for group in groups), interval=0.1)
@@ -55,14 +60,16 @@ async def add_attached(
 
 async def change_placement(world: SimulatedCluster, **fields) -> PlacementStatus:
     """Make a `PlacementChange`, such as `drain=(host.id,)`."""
-    return await _at_leader(world, lambda node: node.placer.change(PlacementChange(**fields)))
+    return await _at_leader(
+        world, lambda node: node.extension(Shards).placer.change(PlacementChange(**fields))
+    )
 
 
 async def wait_until_balanced(world: SimulatedCluster, timeout: float = 120.0) -> PlacementStatus:
     """Wait until a new round of the placer finds no move running or planned."""
 
     def status() -> PlacementStatus | None:
-        return (leader := current_leader(world)) and leader.node.placer.status
+        return (leader := current_leader(world)) and leader.node.extension(Shards).placer.status
 
     def balanced() -> PlacementStatus | None:
         now = status()
@@ -130,12 +137,12 @@ async def begin_split(world: SimulatedCluster, name: str, shards: int, **options
             (host := current_leader(world)) and host.node.status().membership.versions.level == world.level
         )
     )
-    return await _at_leader(world, lambda node: node.splits.begin(name, shards, **options))
+    return await _at_leader(world, lambda node: node.extension(Shards).splits.begin(name, shards, **options))
 
 
 async def cancel_split(world: SimulatedCluster, name: str) -> None:
     async def cancel(node):
-        await node.splits.cancel(name)
+        await node.extension(Shards).splits.cancel(name)
         return True
 
     await _at_leader(world, cancel)
@@ -187,7 +194,7 @@ SECOND = 1_000_000
 
 async def wait_for_summary(world, text, timeout=30):
     def status():
-        found = leader_of(world).node.placer.status
+        found = leader_of(world).node.extension(Shards).placer.status
         return found if found and text in found.summary() else None
 
     return await until(status, timeout, what=f"{text!r} in the placement's summary", interval=0.2)

@@ -6,12 +6,12 @@ from datetime import timedelta
 from pathlib import Path
 
 from raftlog.admin import Operator, StatusReply
-from raftlog.admin.backup.reader import check_backup
-from raftlog.admin.backup.restore import restore
 from raftlog.core.ids import ClusterId
 from raftlog.core.membership import Member, Membership
 from raftlog.core.settings import Settings
 from raftlog.machine.state_machine import StateMachine
+from raftlog.recovery.backup.reader import check_backup
+from raftlog.recovery.backup.restore import restore
 from raftlog.server import Address, ServeOptions, Server
 from raftlog.storage import LocalDisk
 from raftlog.util.clock import SystemClock

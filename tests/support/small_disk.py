@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.machine.atomic import record_file
-from raftlog.util import free_space
+from raftlog.machine.atomic.records import record_file
+from raftlog.util.files import free_space
 
 
 class SmallDisk:

@@ -5,12 +5,12 @@ from datetime import timedelta
 from unittest.mock import patch
 
 from raftlog import Context, Machine, command, query, shard_of_key
-from raftlog.admin.backup.reader import check_backup
-from raftlog.admin.backup.restore import restore
-from raftlog.admin.splits import plan_split
-from raftlog.admin.status import cluster_warnings
+from raftlog.admin.reports.status import cluster_warnings
 from raftlog.core.split import replacing_split
-from raftlog.node.splitting.builder import ChildBuilder
+from raftlog.recovery.backup.reader import check_backup
+from raftlog.recovery.backup.restore import restore
+from raftlog.shards.admin.splits import plan_split
+from raftlog.shards.splitting.builder import ChildBuilder
 from raftlog.testing.loop import run
 from raftlog.testing.network import NetworkConditions
 from tests.support.cluster import Host, SimulatedCluster, client_of, leader_of, wait_for_leader

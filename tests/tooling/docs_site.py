@@ -23,9 +23,9 @@ import click
 
 from raftlog import __version__
 from raftlog.cli.app import app
-from raftlog.cli.commands.docs import pages
+from raftlog.cli.commands.develop.docs import pages
 from raftlog.cli.reference import MODULE_ROW, command_helps
-from raftlog.server.catalogue import catalogue_entries
+from raftlog.server.monitoring.catalogue import catalogue_entries
 
 ROOT = Path(__file__).resolve().parents[2]
 PLACE = ROOT / "build" / "docs"

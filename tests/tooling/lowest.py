@@ -21,11 +21,11 @@ TESTS = (
     "tests/raftlog/server/http",
     "tests/statemachines/sql/django/test_operations.py",
     "tests/statemachines/sql/test_sqlalchemy_dialect.py",
-    "tests/raftlog/sqlite",
+    "tests/raftlog/sql",
     "tests/raftlog/util/worker",
     "tests/statemachines/topics/test_machine.py",
-    "tests/raftlog/archive/files/test_store_bucket_quirks.py",
-    "tests/raftlog/archive/writing/test_snapshots_key_change.py",
+    "tests/raftlog/recovery/archive/files/test_store_bucket_quirks.py",
+    "tests/raftlog/recovery/archive/writing/test_snapshots_key_change.py",
     "tests/statemachines/topics/links/test_json_schema.py",
 )
 

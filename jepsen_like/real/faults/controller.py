@@ -28,13 +28,13 @@ from jepsen_like.real.nodes.cluster_base import TIMEOUT
 from jepsen_like.real.nodes.host import Host
 from jepsen_like.real.system import HostFailed
 from raftlog import Client
-from raftlog.admin.deployments import is_migration_due, why_not_in_force, why_rejected
-from raftlog.admin.group_view import group_views
 from raftlog.admin.json_calls import list_methods
-from raftlog.admin.redundancy import wait_for_verdict
+from raftlog.admin.reports.deployments import is_migration_due, why_not_in_force, why_rejected
+from raftlog.admin.reports.group_view import group_views
+from raftlog.admin.reports.redundancy import wait_for_verdict
 from raftlog.core.ids import GroupId
 from raftlog.extend import Duration
-from raftlog.machine.naming import MachineFlag, spec_of_class, why_not_importable
+from raftlog.machine.routing.naming import MachineFlag, spec_of_class, why_not_importable
 from raftlog.server import BadMachine, load_machine
 from raftlog.util.clock import monotonic_seconds
 

@@ -6,7 +6,7 @@ from functools import partial
 from jepsen_like.faults import LEADER
 from jepsen_like.real.nodes.cluster import ProcessCluster
 from jepsen_like.util.suggestions import did_you_mean
-from raftlog.admin.group_view import GroupView, group_views
+from raftlog.admin.reports.group_view import GroupView, group_views
 from raftlog.core.topology import GroupRole, owner_of_key
 from raftlog.machine.shard_key import ShardKey, shard_of_key
 

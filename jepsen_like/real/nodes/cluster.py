@@ -34,16 +34,16 @@ from raftlog.admin.members import (
     Unled,
     commands,
 )
-from raftlog.admin.splits import split_machine
 from raftlog.client.cluster_file import reserve_ports
 from raftlog.core.ids import Micros
 from raftlog.core.membership import Member
 from raftlog.core.membership_change import Demote, Describe, Remove
 from raftlog.core.placement import DEFAULT_REPLICAS
-from raftlog.machine.naming import MachineFlag
+from raftlog.machine.routing.naming import MachineFlag
 from raftlog.server import load_machine
+from raftlog.shards.admin.splits import split_machine
 from raftlog.transport.tls import TlsFiles
-from raftlog.util.process_limits import raise_file_limit
+from raftlog.util.process.process_limits import raise_file_limit
 
 MOVE_TIMEOUT = 120.0
 """The seconds within which the replicas of a test's state machines have moved."""

@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from jepsen_like.real.system import HostFailed, NodeUnderTest
 from raftlog.admin import GroupStatus, Operator, Refused, StatusReply, Unreachable
-from raftlog.admin.group_view import group_views
+from raftlog.admin.reports.group_view import group_views
 from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
 
 N = TypeVar("N", bound=NodeUnderTest)

@@ -29,8 +29,8 @@ from jepsen_like.real.control import (
 from jepsen_like.real.nodes.child_process import ChildProcess
 from jepsen_like.real.system import HostFailed
 from raftlog.core.ids import Micros
-from raftlog.server.internal_errors import STRICT_VARIABLE
-from raftlog.util import hash_seed
+from raftlog.server.runtime.internal_errors import STRICT_VARIABLE
+from raftlog.util.process import hash_seed
 from raftlog.util.worker import refuse_if_importing
 
 COMMAND = (sys.executable, "-m", "jepsen_like.real.nodes.node_process")

@@ -9,7 +9,7 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -51,22 +51,20 @@ from jepsen_like.real.outside_calls import redirect_outside_calls
 from jepsen_like.util.coverage_support import start_in_node
 from raftlog.admin import Joining
 from raftlog.admin.bootstrap import InitialCluster
-from raftlog.core.ids import GroupId
 from raftlog.core.settings import Settings
 from raftlog.machine.code.sources import pinned_imports
-from raftlog.node.codes import Codes
 from raftlog.server import Address, ServeOptions, Server
 from raftlog.server.errors import CannotServe
 from raftlog.server.machine_loader import load_further_machine, load_machine
 from raftlog.server.options import DiskFactory
 from raftlog.server.ports import Ports
-from raftlog.server.terminal import ShownRecords, connect_terminal, log_stream
+from raftlog.server.runtime.terminal import ShownRecords, connect_terminal, log_stream
 from raftlog.storage import Disk
 from raftlog.storage.local_disk import LocalDisk
 from raftlog.testing.volatile_disk import UnsyncedDisk, VolatileDisk
-from raftlog.util import hash_seed
 from raftlog.util.clock import SystemClock
 from raftlog.util.failpoints import BadRule, Failpoints
+from raftlog.util.process import hash_seed
 
 F = TypeVar("F")
 _Request: TypeAlias = Begin | End | ReachTimes | SetTimeOffset | SaveCoverage
@@ -84,9 +82,6 @@ class _CheckingPorts(Ports):
 
     def sources_folder(self, folder: Path | None) -> Path:
         return self._options.data_dir
-
-    def codes(self, folder: Path | None, on_in_force: Callable[[GroupId], object]) -> Codes | None:
-        return super().codes(self._options.data_dir, on_in_force)
 
 
 class NodeProcess:

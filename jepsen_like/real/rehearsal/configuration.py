@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Literal, TypeAlias
 
-from raftlog.cli.commands.docs import find_page
+from raftlog.cli.commands.develop.docs import find_page
 from raftlog.server.access.caller import fingerprint
 
 Port: TypeAlias = Literal["grpc", "direct", "http", "kafka", "blobs"]

@@ -20,8 +20,8 @@ from jepsen_like.real.releases import environment
 from jepsen_like.real.releases.hosts import Host, NodeHost
 from jepsen_like.real.releases.plan import Kill, Method, Moment, Release, Step, removes_field
 from raftlog.admin import Operator
-from raftlog.admin.redundancy import NoSuchNode, Redundancy
-from raftlog.admin.status import NodeStatuses, cluster_problem, cluster_statuses, cluster_warnings
+from raftlog.admin.reports.redundancy import NoSuchNode, Redundancy
+from raftlog.admin.reports.status import NodeStatuses, cluster_problem, cluster_statuses, cluster_warnings
 
 _POLL_SECONDS = 0.2
 _POLLS_PER_STATUS = 5

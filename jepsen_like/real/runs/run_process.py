@@ -22,7 +22,7 @@ from jepsen_like.real.runs.run import run
 from jepsen_like.real.system import HostFailed
 from jepsen_like.real.trial import Trial
 from jepsen_like.workloads.registry import OVER_HTTP, WORKLOADS
-from raftlog.util.stray_files import list_folder
+from raftlog.util.files.stray_files import list_folder
 
 TRIAL = "trial.json"
 """The file that holds a run's options. The file is written first, and stays locked until the run ends."""

@@ -8,7 +8,7 @@ from jepsen_like.check.formats.jsonl import read_jsonl
 from jepsen_like.real.trial import Report
 from jepsen_like.report.pages.index_page import index_page
 from jepsen_like.report.pages.run_page import run_page
-from raftlog.util.stray_files import list_folder
+from raftlog.util.files.stray_files import list_folder
 
 PAGE = "index.html"
 REPORT = "report.json"

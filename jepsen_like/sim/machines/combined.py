@@ -12,7 +12,7 @@ from jepsen_like.sim.machines.library import with_surcharge
 from jepsen_like.sim.machines.topics import Records
 from raftlog import Context, Delivery, Event, MachineError, command, handler, query
 from raftlog.core.versions import COMMANDS_ARE_ATOMIC, SANDBOXES_COMMANDS
-from raftlog.machine.division import Owns
+from raftlog.machine.routing.division import Owns
 from raftlog.machine.tracking.state import level_of
 from statemachines.kv import KeyValue
 

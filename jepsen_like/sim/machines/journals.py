@@ -4,7 +4,7 @@ from datetime import timedelta
 
 from jepsen_like.sim.machines.kv_v1 import DIVISION_ERRORS, raise_local_error
 from raftlog import Context, Event, Machine, command, query
-from raftlog.machine.division import Owns
+from raftlog.machine.routing.division import Owns
 
 NAME = "journals"
 """The state machine's name in the cluster, whether it is the first or was added."""

@@ -9,7 +9,7 @@ from itertools import islice
 from typing import Annotated, Literal, NamedTuple, TypeAlias
 
 from raftlog import ByKey, Context, Event, Machine, MachineError, Table, command, query
-from raftlog.machine.division import Owns
+from raftlog.machine.routing.division import Owns
 from raftlog.past.levels import RELEASE_0_6
 
 Action: TypeAlias = Literal[

@@ -5,12 +5,12 @@ from collections.abc import Sequence
 from jepsen_like.sim.machines.kv_v1 import raise_local_error
 from raftlog import Context, command
 from statemachines.topics import Topics
-from statemachines.topics.batch import HEADER_BYTES, Batch, batches, with_records
 from statemachines.topics.errors import TopicsError
 from statemachines.topics.instructions import Instruction
 from statemachines.topics.links.messages import Message, encode_batch
+from statemachines.topics.partitions.batch import HEADER_BYTES, Batch, batches, with_records
+from statemachines.topics.partitions.records import records
 from statemachines.topics.record_group import RecordGroup
-from statemachines.topics.records import records
 
 COMPACTED_TOPIC = "compacted"
 _TRANSACTIONAL = 0x10

@@ -24,10 +24,10 @@ from raftlog.core.split import Split
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.class_versions import ClassVersions
-from raftlog.machine.dividing.children import ChildState, Division
-from raftlog.machine.dividing.workspace import Pieces
 from raftlog.machine.saving.stream_format import StreamReader
 from raftlog.machine.state_machine import StateMachine
+from raftlog.shards.dividing.children import ChildState, Division
+from raftlog.shards.dividing.workspace import Pieces
 
 
 class SimGroup:

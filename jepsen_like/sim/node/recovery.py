@@ -31,9 +31,10 @@ from raftlog.core.ready import Proposed
 from raftlog.core.roles.leader import Leader
 from raftlog.core.settings import MAX_VOTE_SPAN
 from raftlog.core.status import Status
+from raftlog.deploy.deployer import deployer_of
 from raftlog.machine.builtin.outbox import HandlerStatus
 from raftlog.machine.handler import Handler, handlers_of
-from raftlog.node.conditions import Problem, impairments
+from raftlog.node.reporting.conditions import Problem, impairments
 from raftlog.server.handlers.runner import MAX_BACKOFF_SECONDS
 from raftlog.storage.events.format import parse_group
 from raftlog.testing.network import NetworkConditions
@@ -327,7 +328,7 @@ async def _check_deployments_end(world: World, members: Sequence[Host]) -> None:
             for group in () if host.node is None else host.node.groups():
                 if (
                     host.node is not None
-                    and (deployer := host.node.replica(group).deployer).standby is not None
+                    and (deployer := deployer_of(host.node.replica(group))).standby is not None
                 ):
                     yield f"{host.name} stands by in group {group}: {deployer.status} {deployer.problem}"
 

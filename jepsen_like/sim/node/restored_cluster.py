@@ -29,18 +29,18 @@ from jepsen_like.sim.node.spread.workload import KafkaWorkload
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
 from raftlog.admin import Operator
-from raftlog.admin.backup.format import BackupRefused
-from raftlog.admin.backup.offline_node import read_offline_node
-from raftlog.admin.backup.online import BackupOptions, CannotBackUp, back_up
-from raftlog.admin.backup.reader import check_backup
-from raftlog.admin.backup.restore import restore
-from raftlog.admin.backup.salvage import salvage
 from raftlog.admin.bootstrap import initialise
-from raftlog.archive.moments import Moment
 from raftlog.core.group_list import ListedGroup
 from raftlog.core.ids import ClusterId, GroupId, Micros
 from raftlog.machine.call_errors import CallError
 from raftlog.machine.state_machine import StateMachine
+from raftlog.recovery.archive.moments import Moment
+from raftlog.recovery.backup.format import BackupRefused
+from raftlog.recovery.backup.offline_node import read_offline_node
+from raftlog.recovery.backup.online import BackupOptions, CannotBackUp, back_up
+from raftlog.recovery.backup.reader import check_backup
+from raftlog.recovery.backup.restore import restore
+from raftlog.recovery.backup.salvage import salvage
 from raftlog.server.address import Address
 from raftlog.storage import LocalDisk
 from raftlog.storage.directory.restored import Share

@@ -10,10 +10,11 @@ from unittest.mock import patch
 
 from raftlog.testing.determinism_guard import outside
 from raftlog.util.worker import ParentProcess, Worker
-from statemachines.topics import compaction, store
-from statemachines.topics.compaction import CompactionJob
-from statemachines.topics.isolation import AbortedBatches
+from statemachines.topics import store
 from statemachines.topics.kafka import cleaner
+from statemachines.topics.partitions import compaction
+from statemachines.topics.partitions.compaction import CompactionJob
+from statemachines.topics.partitions.isolation import AbortedBatches
 
 
 @contextmanager

@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TypeVar
 
 from raftlog.admin import Forbidden, LeaderAt, Operator, Refused, StatusReply, Unreachable
-from raftlog.admin.group_view import GroupView, description_of, group_views, merge_messages
 from raftlog.admin.members.view import MembersView, Unled
-from raftlog.admin.status import why_no_cluster
+from raftlog.admin.reports.group_view import GroupView, description_of, group_views, merge_messages
+from raftlog.admin.reports.status import why_no_cluster
 from raftlog.admin.values import MembershipResponse
 from raftlog.core.ids import META_GROUP, GroupId, Index, NodeId
 from raftlog.core.membership import Membership

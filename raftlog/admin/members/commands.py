@@ -13,7 +13,7 @@ from raftlog.admin import Joining, NewLeader, Refused, StatusReply, Unreachable
 from raftlog.admin.members.changes import ChangeNotDone, ChangeUnknown, Members, is_done
 from raftlog.admin.members.placement import OnPlacement, drain
 from raftlog.admin.members.view import MembersView, NoSuchMember
-from raftlog.admin.status import why_not_ready
+from raftlog.admin.reports.status import why_not_ready
 from raftlog.core.ids import META_GROUP, GroupId, NodeId
 from raftlog.core.membership import Member
 from raftlog.core.membership_change import AddLearner, Change, Demote, Describe, Promote, Remove

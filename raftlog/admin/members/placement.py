@@ -6,11 +6,11 @@ from collections.abc import Callable, Collection
 from raftlog.admin import Unreachable
 from raftlog.admin.members.changes import ChangeNotDone, ChangeUnknown, Members
 from raftlog.admin.members.view import Unled
-from raftlog.admin.redundancy import Redundancy
-from raftlog.admin.status import cluster_statuses
+from raftlog.admin.placement_status import PlacementStatus
+from raftlog.admin.reports.redundancy import Redundancy
+from raftlog.admin.reports.status import cluster_statuses
 from raftlog.core.ids import NodeId
 from raftlog.core.placement import PlacementChange
-from raftlog.node.placement.status import PlacementStatus
 
 _POLL_SECONDS = 0.25
 

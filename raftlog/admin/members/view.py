@@ -5,11 +5,11 @@ from dataclasses import dataclass
 
 from raftlog.admin import GroupStatus, StatusReply
 from raftlog.admin.codec import SPLIT_STATUS, read_member, read_placement, read_versions
+from raftlog.admin.placement_status import PlacementStatus
 from raftlog.admin.values import SplitStatus
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index, NodeId, Term
 from raftlog.core.membership import Member, Membership
 from raftlog.core.topology import Topology
-from raftlog.node.placement.status import PlacementStatus
 from raftlog.util.picklable_error import Portable
 
 

@@ -13,6 +13,7 @@ from raftlog.checks.detectors.timeout import run_limited
 from raftlog.checks.diagnosis.failure_trace import Changes, changes_between, state_leaves, trace_statements
 from raftlog.checks.diagnosis.line_coverage import executed_lines
 from raftlog.checks.diagnosis.lint import GLOBAL_STATE_ADVICE, Known, find_suspect
+from raftlog.checks.flatten import LENGTH
 from raftlog.checks.formatting import GENERAL_ADVICE, truncate
 from raftlog.checks.replay import (
     Step,
@@ -28,7 +29,6 @@ from raftlog.machine.applying.snapshot_check import difference
 from raftlog.machine.result import Result
 from raftlog.machine.state_kinds import access_to
 from raftlog.machine.state_machine import Context, StateMachine
-from raftlog.upgrade.flatten import LENGTH
 
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-f]{6}")
 _TEXT_OF_OBJECT: Final = (

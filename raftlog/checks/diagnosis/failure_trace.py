@@ -21,6 +21,8 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.checks.detectors.tracing import is_user_code, traced
 from raftlog.checks.diagnosis.lint import source_nodes
+from raftlog.checks.flatten import LENGTH, Leaves, leaves
+from raftlog.checks.flatten import state_leaves as content
 from raftlog.checks.formatting import LONG_RESULT, call_text, result_text, short_repr, truncate
 from raftlog.checks.replay import (
     PROBE_RESULT,
@@ -32,14 +34,12 @@ from raftlog.checks.replay import (
 )
 from raftlog.checks.state_access import is_in_codec
 from raftlog.core.entry import Entry
-from raftlog.machine.applying.partial_updates import run_with_final_check
+from raftlog.machine.guards.partial_updates import run_with_final_check
 from raftlog.machine.result import Result
-from raftlog.machine.serialization import split_call
 from raftlog.machine.state_kinds import access_to
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.typed_machine import Machine
-from raftlog.upgrade.flatten import LENGTH, Leaves, leaves
-from raftlog.upgrade.flatten import state_leaves as content
+from raftlog.machine.values.serialization import split_call
 from raftlog.util.worker.fork import run_in_fork
 
 _MAX_STATE_READS: Final = 400

@@ -11,8 +11,8 @@ from typing import Any, Final
 import msgspec
 
 from raftlog.checks.command_log import CommandLog
-from raftlog.machine.serialization import split_call
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.serialization import split_call
 
 _SECONDS: Final = 10.0
 """The default time limit for shrinking, after which the best log so far is returned."""

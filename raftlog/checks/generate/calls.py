@@ -12,9 +12,9 @@ from raftlog.checks.generate.values import CannotGenerate, KnownValues, ValueGen
 from raftlog.machine.calls import decode_result
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, public_methods
+from raftlog.machine.values.serialization import MachineRefused
 from raftlog.machine.values.validation import ConvertedValue
 
 _ATTEMPTS: Final = 50

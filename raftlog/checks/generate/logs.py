@@ -44,10 +44,10 @@ from raftlog.machine.errors import MachineError
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.sandbox.calls import has_read_clock
 from raftlog.machine.sandbox.scope import package_of
-from raftlog.machine.serialization import map_deep, split_call
 from raftlog.machine.state_kinds import access_to, traits_of
 from raftlog.machine.state_machine import ApplyStopped, Context, StateMachine
 from raftlog.machine.typed_machine import Machine, method_name_in, public_methods
+from raftlog.machine.values.serialization import map_deep, split_call
 from raftlog.util.worker.fork import run_in_fork
 
 _PARSERS: Final = frozenset(("loads", "match", "search", "fullmatch", "literal_eval", "split", "find"))

@@ -13,13 +13,13 @@ from sortedcontainers import SortedList
 from raftlog.checks.generate.values import MAX_CONSTANT, KnownValues, ValueGenerator
 from raftlog.machine.method import Call
 from raftlog.machine.saving.attributes import attributes_of
-from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.shard_key import ShardKey, is_key_type
 from raftlog.machine.state_kinds import access_to
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.nodes import classes_of
 from raftlog.machine.values.object_fields import field_names
 from raftlog.machine.values.ordered_sets import in_order
+from raftlog.machine.values.serialization import USER_ERRORS
 
 _ENTRIES_PER_CONTAINER: Final = 40
 _VALUES_PER_ENTRY: Final = 8

@@ -6,8 +6,8 @@ import click
 from rich.progress import MofNCompleteColumn, TimeElapsedColumn
 
 from raftlog.admin import Forbidden, Refused, Unreachable
-from raftlog.admin.group_view import merge_messages, select_groups
 from raftlog.admin.members import Members, Unled
+from raftlog.admin.reports.group_view import merge_messages, select_groups
 from raftlog.admin.state_comparison import ComparisonResult, compare
 from raftlog.cli.exit_codes import CommandFailed
 from raftlog.cli.invocation import Invocation, add_connection_flags

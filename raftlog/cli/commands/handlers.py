@@ -9,16 +9,16 @@ from rich.table import Table
 from rich.text import Text
 
 from raftlog.admin import StatusReply
-from raftlog.admin.group_view import group_views, select_groups
-from raftlog.admin.handlers import handler_warnings, known_handlers, unreported_groups
-from raftlog.admin.status import cluster_problem, cluster_statuses
+from raftlog.admin.reports.group_view import group_views, select_groups
+from raftlog.admin.reports.handlers import handler_warnings, known_handlers, unreported_groups
+from raftlog.admin.reports.status import cluster_problem, cluster_statuses
 from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.client.blocking import BlockingClient
 from raftlog.core.topology import Topology, machine_name_in
 from raftlog.machine.builtin.outbox import HandlerStatus, Outbox
-from raftlog.machine.directory import NoSuchMachine
 from raftlog.machine.method import Method
+from raftlog.machine.routing.directory import NoSuchMachine
 from raftlog.machine.state_machine import OUTBOX
 from raftlog.util.text import printable
 

@@ -8,8 +8,8 @@ import click
 from rich.text import Text
 
 from raftlog.admin import Forbidden, Operator, StatusReply
-from raftlog.admin.redundancy import Redundancy, StopVerdict, wait_for_verdict
-from raftlog.admin.status import NodeStatuses
+from raftlog.admin.reports.redundancy import Redundancy, StopVerdict, wait_for_verdict
+from raftlog.admin.reports.status import NodeStatuses
 from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.cli.parameters import Seconds

@@ -10,11 +10,11 @@ from rich.table import Table
 from rich.text import Text
 
 from raftlog.admin import Operator
-from raftlog.admin.group_view import merge_messages
 from raftlog.admin.members import Members, MembersView, commands
 from raftlog.admin.members.changes import OnFollowing
 from raftlog.admin.members.commands import OnCatchUp
-from raftlog.admin.redundancy import Redundancy
+from raftlog.admin.reports.group_view import merge_messages
+from raftlog.admin.reports.redundancy import Redundancy
 from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.cli.parameters import ADDRESS, TIMEOUT
 from raftlog.cli.placement_progress import MoveProgress

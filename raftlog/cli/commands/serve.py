@@ -38,14 +38,14 @@ from raftlog.machine.code.sources import pinned_imports
 from raftlog.node.membership.removal import Removed
 from raftlog.node.snapshots.retention import Retention
 from raftlog.server import Address, BadMachine, BadOptions, CannotServe, ServeOptions
-from raftlog.server.logging_setup import log_warning
 from raftlog.server.process import ServerFailed, run
+from raftlog.server.runtime.logging_setup import log_warning
+from raftlog.server.runtime.terminal import connect_terminal
 from raftlog.server.server import refuse_optimised
-from raftlog.server.terminal import connect_terminal
 from raftlog.storage import DiskError, DiskFull, LocalDisk, LogDamaged
 from raftlog.storage.errors import SnapshotLost
-from raftlog.util import hash_seed
 from raftlog.util.failpoints import Action
+from raftlog.util.process import hash_seed
 from raftlog.util.text import NotText, decode_text, read_file
 
 _DEFAULT_RETENTION = Retention()

@@ -7,13 +7,13 @@ import click
 from rich.progress import DownloadColumn, Progress, TaskID, TimeElapsedColumn
 
 from raftlog.admin import Forbidden, Operator, Refused, SnapshotProgress, Unreachable
-from raftlog.admin.group_view import group_views, machines_suffix, select_groups
+from raftlog.admin.reports.group_view import group_views, machines_suffix, select_groups
 from raftlog.admin.snapshots import NoSnapshot, take_snapshot
 from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.invocation import Invocation, json_option, node_arguments, tls_options
 from raftlog.cli.parameters import TIMEOUT
 from raftlog.cli.terminal import progress
-from raftlog.machine.directory import NoSuchMachine
+from raftlog.machine.routing.directory import NoSuchMachine
 
 _Row = dict[str, object]
 

@@ -15,12 +15,12 @@ from rich.text import Text
 
 from raftlog.admin import Forbidden, Operator, StatusReply, Unreachable
 from raftlog.admin.bootstrap import awaits_restart
-from raftlog.admin.deployments import describe_codes, has_only_standbys, known_codes
-from raftlog.admin.group_view import group_views
 from raftlog.admin.node_process import NodeProcess
-from raftlog.admin.outages import describe_tolerance, unreachable_members
-from raftlog.admin.redundancy import Redundancy
-from raftlog.admin.status import (
+from raftlog.admin.reports.deployments import describe_codes, has_only_standbys, known_codes
+from raftlog.admin.reports.group_view import group_views
+from raftlog.admin.reports.outages import describe_tolerance, unreachable_members
+from raftlog.admin.reports.redundancy import Redundancy
+from raftlog.admin.reports.status import (
     NodeStatuses,
     cluster_figures,
     cluster_problem,

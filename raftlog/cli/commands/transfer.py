@@ -6,10 +6,10 @@ import click
 
 from raftlog.admin import Forbidden, Refused
 from raftlog.admin.codec import read_member
-from raftlog.admin.group_view import GroupView, merge_messages, select_groups
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members, Unled
 from raftlog.admin.members.commands import transfer
 from raftlog.admin.members.view import find_member
+from raftlog.admin.reports.group_view import GroupView, merge_messages, select_groups
 from raftlog.cli.exit_codes import CommandFailed, Exit, exit_code_of
 from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.cli.terminal import print_note

@@ -6,7 +6,7 @@ from importlib.metadata import version
 import click
 
 from raftlog.cli.invocation import Invocation, json_option
-from raftlog.server.build_info import source_digest
+from raftlog.server.runtime.build_info import source_digest
 from raftlog.storage.segments.format import FORMAT
 from raftlog.transport.peer.handshake import PROTOCOL_VERSION
 from raftlog.util.version import __version__

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from raftlog.client.cluster_file import FILE
 from raftlog.machine.code.sources import Source
-from raftlog.util.file_watcher import FileState, WatchedFiles, file_state
+from raftlog.util.files.file_watcher import FileState, WatchedFiles, file_state
 
 _MAX_FOLDERS = 2_000
 """Limits the search in a working directory such as the home directory. The class's own folders are always watched."""

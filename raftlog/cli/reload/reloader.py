@@ -6,10 +6,10 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 
-from raftlog.admin.deployments import why_not_in_force
-from raftlog.admin.group_view import group_views
 from raftlog.admin.local_cluster import LocalCluster
-from raftlog.admin.status import waiting_versions
+from raftlog.admin.reports.deployments import why_not_in_force
+from raftlog.admin.reports.group_view import group_views
+from raftlog.admin.reports.status import waiting_versions
 from raftlog.cli.node_output import NodeOutput
 from raftlog.cli.reload.project import Project
 from raftlog.cli.reload.spare import Load, LoadedCode
@@ -18,8 +18,8 @@ from raftlog.cli.terminal import print_error, print_note
 from raftlog.client.cluster_file import ClusterFailed
 from raftlog.machine.applying.faults import MIGRATION_MANUAL
 from raftlog.machine.code.sources import BUNDLED
-from raftlog.machine.directory import ServedMachine
-from raftlog.machine.naming import MachineFlag, default_name
+from raftlog.machine.routing.directory import ServedMachine
+from raftlog.machine.routing.naming import MachineFlag, default_name
 from raftlog.util.tracebacks import traceback_lines
 from raftlog.util.waiting import WaitReporter
 

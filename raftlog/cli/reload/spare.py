@@ -18,8 +18,9 @@ import msgspec
 from raftlog.admin.node_process import module_command
 from raftlog.cli import main as run_command
 from raftlog.cli.reload.project import find_classes
+from raftlog.deploy import Schema, schema_of
 from raftlog.machine.code.sources import Source, code_of, pin_for_good, sources_of
-from raftlog.machine.naming import MachineFlag
+from raftlog.machine.routing.naming import MachineFlag
 from raftlog.machine.state_machine import StateMachine
 from raftlog.server.machine_loader import (
     BadMachine,
@@ -29,10 +30,9 @@ from raftlog.server.machine_loader import (
     load_machine,
     machines_in,
 )
-from raftlog.upgrade.schema import Schema, schema_of
-from raftlog.util import hash_seed
+from raftlog.util.files.private_files import private_opener
 from raftlog.util.first_run import first_run
-from raftlog.util.private_files import private_opener
+from raftlog.util.process import hash_seed
 from raftlog.util.tracebacks import traceback_lines
 from raftlog.util.worker.process import read_frame, write_frame
 
@@ -165,14 +165,14 @@ def main() -> None:
 
 def _import_raftlog() -> None:
     gc.disable()
-    from raftlog.server.logging_setup import log_warning
-    from raftlog.server.terminal import connect_terminal
+    from raftlog.server.runtime.logging_setup import log_warning
+    from raftlog.server.runtime.terminal import connect_terminal
 
     connect_terminal(log_warning)
     import_module("raftlog.cli.app")
     import_module("raftlog.cli.commands.serve")
     if FOR_RELOAD in sys.argv:
-        from raftlog.upgrade.helper import start_spare_helper
+        from raftlog.deploy import start_spare_helper
 
         start_spare_helper()
         import_module("raftlog.server.http_app")

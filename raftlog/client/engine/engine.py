@@ -37,9 +37,9 @@ from raftlog.core.entry import KeyId
 from raftlog.core.ids import META_GROUP, ClusterId, GroupId, Index
 from raftlog.machine.builtin.idempotency import FIRST_KEY_ID, key_fields
 from raftlog.machine.builtin.sessions import NOT_RUN, PROBE
-from raftlog.machine.call_signatures import Accepted, Adaptation, accepted_in
 from raftlog.machine.event import BEGINNING, Position, history_of
 from raftlog.machine.method import Call
+from raftlog.machine.releases.call_signatures import Accepted, Adaptation, accepted_in
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.state_machine import GROUPS, MACHINE, SESSIONS
 from raftlog.transport.client.consistency import Level
@@ -56,7 +56,7 @@ from raftlog.transport.client.frames import (
 from raftlog.transport.client.link import Dialer
 from raftlog.transport.struct_codec import BadFrame
 from raftlog.util.event_loop import call_soon_if_open
-from raftlog.util.fork_safety import check_same_process, fork_count
+from raftlog.util.process.fork_safety import check_same_process, fork_count
 from raftlog.util.waiting import DELAYS_LOGGER
 
 _delays = logging.getLogger(DELAYS_LOGGER)

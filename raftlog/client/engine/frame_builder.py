@@ -8,7 +8,7 @@ from raftlog.client.engine.queues import CallQueues, CallsInFlight
 from raftlog.client.engine.session import SessionKeeper
 from raftlog.client.options import EngineOptions
 from raftlog.core.ids import Index
-from raftlog.machine.call_signatures import declare
+from raftlog.machine.releases.call_signatures import declare
 from raftlog.machine.result import Result
 from raftlog.machine.state_machine import GROUPS
 from raftlog.transport.client.consistency import LevelKind

@@ -8,7 +8,7 @@ import msgspec
 
 from raftlog.client.engine.pending_calls import COMMAND, CallState, PendingCall
 from raftlog.machine.call_errors import NOT_IN_FORCE
-from raftlog.machine.command_catalog import downgrade_call
+from raftlog.machine.releases.command_catalog import downgrade_call
 from raftlog.machine.result import Kind, Refusal, Result, UnknownCallRefusal
 from raftlog.machine.typed_machine import INVALID_ARGUMENT
 

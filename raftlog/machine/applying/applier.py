@@ -15,7 +15,7 @@ import msgspec
 import xxhash
 
 # Calls import this on first use, which spares clients. A node's files may have been replaced by then.
-import raftlog.machine.applying.plain_calls  # noqa: F401
+import raftlog.machine.guards.plain_calls  # noqa: F401
 from raftlog.core.deployment import MARK, Code, Switch, record_in
 from raftlog.core.digests import RESULT_BITS
 from raftlog.core.entry import Command, CommandId, Entry, EntryKind, decode_commands
@@ -44,7 +44,6 @@ from raftlog.machine.applying.group_state import (
     write_state,
     write_with_files,
 )
-from raftlog.machine.applying.isolation import Isolation
 from raftlog.machine.applying.migrations import Migrations
 from raftlog.machine.applying.query_runner import QueryRunner
 from raftlog.machine.applying.sealing import Sealing
@@ -54,7 +53,9 @@ from raftlog.machine.builtin.sessions import SessionLimits, Sessions
 from raftlog.machine.builtin.tables import Tables
 from raftlog.machine.builtin.timer_table import Timers
 from raftlog.machine.event import Emitted, Position
-from raftlog.machine.protocols import CheckpointAt, KeepsFiles
+from raftlog.machine.guards.isolation import Isolation
+from raftlog.machine.optional.protocols import CheckpointAt, KeepsFiles
+from raftlog.machine.optional.undo import Undo
 from raftlog.machine.result import Result
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import FORMAT, MAGIC, SnapshotHead
@@ -62,7 +63,6 @@ from raftlog.machine.seal import Seal
 from raftlog.machine.state_kinds import ReadTracker, access_to, digest_writes, for_other_threads
 from raftlog.machine.state_machine import GROUPS, MACHINE, ApplyStopped, StateMachine
 from raftlog.machine.timer_requests import TimerChange
-from raftlog.machine.undo import Undo
 from raftlog.machine.values.cache_costs import CacheCosts
 from raftlog.past.levels import RELEASE_0_3
 

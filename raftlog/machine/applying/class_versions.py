@@ -10,20 +10,19 @@ from pathlib import Path
 import msgspec
 
 from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
-from raftlog.machine.applying.migration_check import migrate_checked
 from raftlog.machine.code.fingerprint import fingerprint
-from raftlog.machine.command_catalog import Shape, encode_catalog
-from raftlog.machine.protocols import (
+from raftlog.machine.guards.migration_check import migrate_checked
+from raftlog.machine.optional.protocols import (
     FollowsFeatureLevel,
     FollowsVersion,
     KeepsFiles,
     MigratesInTransaction,
     SharesFiles,
 )
+from raftlog.machine.releases.command_catalog import Shape, encode_catalog
 from raftlog.machine.sandbox.scope import run_outside
 from raftlog.machine.saving.attributes import attributes_of
 from raftlog.machine.saving.stream_format import FailedMigration
-from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_kinds import (
     access_to,
     check_whole_state,
@@ -34,6 +33,7 @@ from raftlog.machine.state_kinds import (
 )
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.tracking.value_tree import fill_defaults
+from raftlog.machine.values.serialization import USER_ERRORS
 from raftlog.past.levels import RELEASE_0_5, RELEASE_0_6
 
 

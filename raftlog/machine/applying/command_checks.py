@@ -7,13 +7,13 @@ from functools import lru_cache
 from raftlog.core.entry import HANDLER, Command
 from raftlog.core.ids import Micros
 from raftlog.machine.applying.class_versions import ClassVersions
-from raftlog.machine.call_signatures import name_in
-from raftlog.machine.command_catalog import known_parameters, unknown_part
+from raftlog.machine.releases.call_signatures import name_in
+from raftlog.machine.releases.command_catalog import known_parameters, unknown_part
 from raftlog.machine.result import Kind, Result, refusal, unknown_call_refusal
-from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import MACHINE, SESSIONS, StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods, public_methods
+from raftlog.machine.values.serialization import USER_ERRORS
 from raftlog.util.text import describe_error
 
 _UPGRADE_RETRY_AFTER: Micros = 100_000

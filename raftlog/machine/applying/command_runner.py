@@ -34,10 +34,10 @@ from raftlog.machine.builtin.idempotency import FIRST_KEY_ID
 from raftlog.machine.builtin.sessions import NOT_RUN, Session, Sessions
 from raftlog.machine.builtin.tables import TABLES, Tables, runs_under_seal
 from raftlog.machine.builtin.timer_table import Timer
-from raftlog.machine.call_history import would_misread
 from raftlog.machine.event import EventBuffer
-from raftlog.machine.leader_view import LeaderView, WatchesLeader
-from raftlog.machine.protocols import (
+from raftlog.machine.guards.timer_names import TimerNames, has_unrelated_bases
+from raftlog.machine.optional.leader_view import LeaderView, WatchesLeader
+from raftlog.machine.optional.protocols import (
     BindsToSessions,
     ExplainsCommands,
     FollowsFeatureLevel,
@@ -47,8 +47,9 @@ from raftlog.machine.protocols import (
     RepairsTimers,
     SharesFiles,
 )
+from raftlog.machine.optional.undo import Undo
+from raftlog.machine.releases.call_history import would_misread
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.machine.rollback import ROLLED_BACK, is_rolled_back
 from raftlog.machine.sandbox.calls import in_sandbox, sandbox_of
 from raftlog.machine.sandbox.queries import PresentClock
 from raftlog.machine.seal import SEAL, SEALED, Seal, SealChange, decode_seal_change
@@ -62,11 +63,10 @@ from raftlog.machine.state_machine import (
     Context,
     StateMachine,
 )
-from raftlog.machine.timer_names import TimerNames, has_unrelated_bases
 from raftlog.machine.timer_requests import KeptTimerChange, TimerChange, stored_name
+from raftlog.machine.tracking.rollback import ROLLED_BACK, is_rolled_back
 from raftlog.machine.typed_machine import NO_MATCHING_METHOD, Machine
-from raftlog.machine.undo import Undo
-from raftlog.machine.value_encoders import max_result_level
+from raftlog.machine.values.value_encoders import max_result_level
 from raftlog.past.default_dicts import DefaultDicts
 from raftlog.past.levels import RELEASE_0_3, RELEASE_0_4, RELEASE_0_6
 lazy from raftlog.past.mistyped_fields import MistypedFields

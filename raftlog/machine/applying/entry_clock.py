@@ -3,7 +3,7 @@
 from raftlog.core.entry import Entry
 from raftlog.core.ids import EntryId, Micros
 from raftlog.machine.applying.command_runner import CommandRunner
-from raftlog.machine.protocols import KeepsTimes
+from raftlog.machine.optional.protocols import KeepsTimes
 from raftlog.machine.state_kinds import run_hook
 from raftlog.past.levels import RELEASE_0_2, RELEASE_0_5
 

@@ -14,9 +14,9 @@ from raftlog.machine.atomic.limits import TableLimitExceeded
 from raftlog.machine.local_failure import CallInterrupted as CallInterrupted
 from raftlog.machine.local_failure import is_local
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.machine.rollback import NOTHING_CHANGED
-from raftlog.machine.serialization import split_call
 from raftlog.machine.state_machine import ApplyStopped
+from raftlog.machine.tracking.rollback import NOTHING_CHANGED
+from raftlog.machine.values.serialization import split_call
 from raftlog.machine.values.type_tree import UnknownZone
 from raftlog.past.levels import RELEASE_0_1, RELEASE_0_4
 from raftlog.util.tracebacks import describe_with_line

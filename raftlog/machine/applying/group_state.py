@@ -19,10 +19,10 @@ from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import NOTHING, EntryId, GroupId, Index, Micros
 from raftlog.core.versions import COMMANDS_ARE_ATOMIC, Versions
 from raftlog.machine.applying.class_versions import ClassVersions
-from raftlog.machine.applying.isolation import Isolation
 from raftlog.machine.builtin.sessions import SessionLimits
 from raftlog.machine.builtin.tables import Tables, TablesView
-from raftlog.machine.protocols import SharesFiles
+from raftlog.machine.guards.isolation import Isolation
+from raftlog.machine.optional.protocols import SharesFiles
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import ComposedState, detect_composed, detect_tables, part_for
 from raftlog.machine.saving.stream_format import (

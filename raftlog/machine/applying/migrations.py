@@ -12,9 +12,9 @@ from raftlog.machine.applying.class_versions import ClassVersions
 from raftlog.machine.applying.command_runner import CommandRunner
 from raftlog.machine.applying.entry_clock import EntryClock
 from raftlog.machine.applying.faults import CallInterrupted, FaultReport
-from raftlog.machine.call_history import timers_approved_in
 from raftlog.machine.local_failure import LocalFailure
-from raftlog.machine.pending_messages import KEEP_OLD_FORM, TimerUnconverted, misread_timers
+from raftlog.machine.releases.call_history import timers_approved_in
+from raftlog.machine.releases.pending_messages import KEEP_OLD_FORM, TimerUnconverted, misread_timers
 from raftlog.machine.saving.stream_format import FailedMigration
 from raftlog.machine.state_machine import ApplyStopped, StateMachine
 from raftlog.machine.typed_machine import method_name_in

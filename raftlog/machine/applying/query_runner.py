@@ -10,8 +10,8 @@ from raftlog.core.versions import SANDBOXES_COMMANDS
 from raftlog.machine.applying.command_checks import CommandChecks
 from raftlog.machine.applying.command_runner import FAULT, NO_MACHINE, CommandRunner
 from raftlog.machine.applying.faults import FaultReport, QueryCancelled
-from raftlog.machine.applying.isolation import Isolation
-from raftlog.machine.protocols import LogClock
+from raftlog.machine.guards.isolation import Isolation
+from raftlog.machine.optional.protocols import LogClock
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.sandbox.queries import QueryScope, in_query_scope
 from raftlog.machine.state_kinds import unwrapped_machine

@@ -15,15 +15,15 @@ import xxhash
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.code.handler_modules import check_handler_modules
-from raftlog.machine.protocols import SharesFiles
-from raftlog.machine.reserved_names import check_reserved_names
+from raftlog.machine.guards.reserved_names import check_reserved_names
+from raftlog.machine.optional.protocols import SharesFiles
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import ComposedState
 from raftlog.machine.saving.stream_format import WITH_FILES, SnapshotHead, SnapshotRefused, StreamReader
-from raftlog.machine.serialization import USER_ERRORS, MachineRefused
 from raftlog.machine.state_kinds import table_names
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.serialization import USER_ERRORS, MachineRefused
 from raftlog.util.text import describe_error
 
 

@@ -16,11 +16,11 @@ from typing import Any
 import msgspec
 import xxhash
 
-from raftlog.machine.protocols import ComparedInParts, Detail, FollowsVersion, KeepsFiles
+from raftlog.machine.optional.protocols import ComparedInParts, Detail, FollowsVersion, KeepsFiles
 from raftlog.machine.saving.plain_data import Encoded
-from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_kinds import table_names
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.values.serialization import USER_ERRORS
 
 OWN_PACKAGES = ("raftlog", "statemachines")
 _EMPTY_FACTORIES = (int, float, bool, str, bytes, list, tuple, dict, Decimal, timedelta)

@@ -7,15 +7,15 @@ from functools import partial
 from itertools import chain, islice
 from typing import Any, Final, TypeVar
 
-from raftlog.machine.atomic.derived_rows import DerivedRows
-from raftlog.machine.atomic.key_codec import END, FIRST
 from raftlog.machine.atomic.read_tracker import TableReadTracker
-from raftlog.machine.atomic.rows import Rows, RowsView
+from raftlog.machine.atomic.records.derived_rows import DerivedRows
+from raftlog.machine.atomic.records.key_codec import END, FIRST
+from raftlog.machine.atomic.records.rows import Rows, RowsView
 from raftlog.machine.atomic.store import STORE, Store
 from raftlog.machine.atomic.table_stream import share_files
 from raftlog.machine.atomic.transaction import Mode
-from raftlog.machine.leader_view import WatchesLeader
-from raftlog.machine.protocols import ReadsLogClock
+from raftlog.machine.optional.leader_view import WatchesLeader
+from raftlog.machine.optional.protocols import ReadsLogClock
 from raftlog.machine.saving.attributes import as_plain_container
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.shard_key import shard_of_key

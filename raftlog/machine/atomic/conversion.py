@@ -7,9 +7,9 @@ from typing import Any, Final, get_args
 
 import msgspec
 
-from raftlog.machine.atomic.key_codec import key_codec, unpack_untyped
 from raftlog.machine.atomic.limits import MAX_KEY_BYTES, MAX_ROW_BYTES, TableLimitExceeded
-from raftlog.machine.atomic.rows import Batch
+from raftlog.machine.atomic.records.key_codec import key_codec, unpack_untyped
+from raftlog.machine.atomic.records.rows import Batch
 from raftlog.machine.atomic.transaction import TableType
 from raftlog.machine.atomic.value_codec import ValueCodec
 from raftlog.machine.saving.plain_data import split_map

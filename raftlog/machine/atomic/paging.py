@@ -19,7 +19,7 @@ from typing import Any, Final, Literal, get_args
 import msgspec
 from msgspec import inspect as shapes
 
-from raftlog.machine.atomic.key_codec import END, FIRST
+from raftlog.machine.atomic.records.key_codec import END, FIRST
 from raftlog.machine.atomic.store import Store
 from raftlog.machine.atomic.transaction import StoredTable
 from raftlog.machine.result import Kind, Result

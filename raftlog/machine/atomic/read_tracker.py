@@ -6,9 +6,9 @@ from heapq import nlargest
 from itertools import count, pairwise
 from typing import Final, NamedTuple, TypeAlias
 
-from raftlog.machine.atomic.key_codec import END, FIRST
 from raftlog.machine.atomic.key_index import KeyIndex, Range
-from raftlog.machine.atomic.rows import Reads, Rows
+from raftlog.machine.atomic.records.key_codec import END, FIRST
+from raftlog.machine.atomic.records.rows import Reads, Rows
 from raftlog.machine.atomic.store import Store
 from raftlog.machine.result import Result
 from raftlog.machine.state_kinds import ReadTracker

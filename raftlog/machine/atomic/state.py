@@ -11,7 +11,7 @@ import msgspec
 
 from raftlog.machine.atomic.access import AtomicAccess
 from raftlog.machine.atomic.conversion import batches_of_dict, convert_row, encode_as_dict, needs_conversion
-from raftlog.machine.atomic.rows import Batch, RowsView
+from raftlog.machine.atomic.records.rows import Batch, RowsView
 from raftlog.machine.atomic.store import STORE, Store, store_of
 from raftlog.machine.atomic.table_stream import (
     Chunks,
@@ -26,10 +26,10 @@ from raftlog.machine.atomic.value_codec import ValueCodec
 from raftlog.machine.saving.attributes import MIGRATION_ADVICE, ClassState
 from raftlog.machine.saving.plain_data import Encoded
 from raftlog.machine.saving.shared_file import SharedFile
-from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.tracking.state import untracked
 from raftlog.machine.values.codec import Mismatch
 from raftlog.machine.values.renames import StoredKeys
+from raftlog.machine.values.serialization import MachineRefused
 from raftlog.machine.values.type_tree import UnsupportedType, is_table
 
 _encode = msgspec.msgpack.Encoder().encode

@@ -8,19 +8,19 @@ from types import FrameType, SimpleNamespace
 from typing import Any, Final, NoReturn, TypeVar, cast
 
 from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
-from raftlog.machine.atomic.key_codec import KeyCodec
-from raftlog.machine.atomic.record_file import TableFiles
-from raftlog.machine.atomic.rows import Rows, RowsView, Totals
+from raftlog.machine.atomic.records.key_codec import KeyCodec
+from raftlog.machine.atomic.records.record_file import TableFiles
+from raftlog.machine.atomic.records.rows import Rows, RowsView, Totals
 from raftlog.machine.atomic.sweeping import LosslessTransaction, SweepingTransaction
 from raftlog.machine.atomic.transaction import ABSENT, Mode, StoredTable, TableType, Transaction
 from raftlog.machine.atomic.value_codec import ValueCodec
 from raftlog.machine.local_failure import LocalFailure, Shortage
 from raftlog.machine.saving.attributes import as_plain_container, fill_container, is_cached
-from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.tracking.state import tracked_state
 from raftlog.machine.tracking.undo_log import running
 from raftlog.machine.values.object_fields import SCALAR_TYPES
 from raftlog.machine.values.ordered_sets import order_attributes
+from raftlog.machine.values.serialization import MachineRefused
 from raftlog.past.level10 import Level10Transaction
 from raftlog.past.levels import RELEASE_0_6
 

@@ -15,8 +15,8 @@ from itertools import islice
 from typing import Any, Self, TypeVar, get_args, overload
 
 from raftlog.machine.atomic import limits
-from raftlog.machine.atomic.key_codec import END, FIRST
 from raftlog.machine.atomic.limits import MAX_KEY_BYTES, ROW_OVERHEAD, TableLimitExceeded
+from raftlog.machine.atomic.records.key_codec import END, FIRST
 from raftlog.machine.atomic.store import Store
 from raftlog.machine.atomic.transaction import ABSENT, Mode, StoredTable, TableType, scan
 from raftlog.machine.shard_key import key_of_range

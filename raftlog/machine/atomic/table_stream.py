@@ -16,12 +16,12 @@ from typing import Any, Final, NamedTuple, TypeAlias, cast
 
 import msgspec
 
-from raftlog.machine.atomic import index_base
 from raftlog.machine.atomic.conversion import encode_as_dict
-from raftlog.machine.atomic.index_base import IndexBase, Run, Slots
-from raftlog.machine.atomic.record_file import RecordFile, TableFiles
-from raftlog.machine.atomic.record_index import Index
-from raftlog.machine.atomic.rows import Batch, Packed, Record, Rows, RowsView, Totals, pack
+from raftlog.machine.atomic.records import index_base
+from raftlog.machine.atomic.records.index_base import IndexBase, Run, Slots
+from raftlog.machine.atomic.records.record_file import RecordFile, TableFiles
+from raftlog.machine.atomic.records.record_index import Index
+from raftlog.machine.atomic.records.rows import Batch, Packed, Record, Rows, RowsView, Totals, pack
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.strategy import TABLES_MAGIC
 from raftlog.machine.values.codec import map_head

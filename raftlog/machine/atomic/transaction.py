@@ -13,9 +13,9 @@ import xxhash
 from sortedcontainers import SortedList
 
 from raftlog.machine.atomic import limits
-from raftlog.machine.atomic.key_codec import KeyCodec, key_codec
 from raftlog.machine.atomic.limits import ROW_OVERHEAD, TableLimitExceeded
-from raftlog.machine.atomic.rows import Rows
+from raftlog.machine.atomic.records.key_codec import KeyCodec, key_codec
+from raftlog.machine.atomic.records.rows import Rows
 from raftlog.machine.atomic.value_codec import ValueCodec, describe_type
 from raftlog.machine.shard_key import ShardNumbers
 from raftlog.machine.values.conversions import Converted

@@ -10,7 +10,6 @@ from msgspec import inspect as shapes
 
 from raftlog.machine.saving.attributes import stored_type
 from raftlog.machine.saving.plain_data import is_immutable
-from raftlog.machine.serialization import has_post_init, has_private_fields
 from raftlog.machine.tracking.trackers import check_zone
 from raftlog.machine.values.codec import STATE, codec_of, own_decoder, own_encoder
 from raftlog.machine.values.conversions import conversion_of
@@ -23,6 +22,7 @@ from raftlog.machine.values.nodes import (
     walk_type,
 )
 from raftlog.machine.values.renames import first_name
+from raftlog.machine.values.serialization import has_post_init, has_private_fields
 from raftlog.machine.values.type_tree import fits_msgspec, type_tree
 from raftlog.machine.values.unstored import Finder, check_derived, check_unstored, unstored_finder
 

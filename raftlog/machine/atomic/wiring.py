@@ -24,14 +24,14 @@ from raftlog.machine.errors import encode_error
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.method import Method, QueryMethod
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.machine.rollback import mark_rolled_back
 from raftlog.machine.saving.attributes import StoredAttribute
 from raftlog.machine.saving.strategy import SNAPSHOT_METHODS
-from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import Context
+from raftlog.machine.tracking.rollback import mark_rolled_back
 from raftlog.machine.tracking.state import idle_state, tracked_state
 from raftlog.machine.tracking.value_tree import copy_tree
 from raftlog.machine.values.renames import StoredKeys
+from raftlog.machine.values.serialization import MachineRefused
 
 _HOOKS: Final = (*inheritance.HOOKS, "release_session_bindings", "adopt_shard_numbers")
 _REBUILD_RETRY: Final = 200_000

@@ -15,9 +15,9 @@ import msgspec
 from raftlog.core.entry import Command, KeyId
 from raftlog.core.versions import LEVEL
 from raftlog.machine.method import Call
-from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.typed_machine import Machine, method_name_in
 from raftlog.machine.values.codec import without_unset_fields
+from raftlog.machine.values.serialization import USER_ERRORS
 
 _MAX_BYTES: Final = 16 << 20
 """The limit for the calls of one event. Later calls are kept without their arguments."""

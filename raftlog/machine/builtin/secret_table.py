@@ -32,7 +32,7 @@ class SecretTable(Machine):
     def __init__(self) -> None:
         self.secret = b""
         self.hash_seed = 0
-        """The `PYTHONHASHSEED` of the group's commands, or 0 if the leaders had none (`raftlog.util.hash_seed`)."""
+        """The `PYTHONHASHSEED` of the group's commands, or 0 if the leaders had none."""
 
     @command
     def declare(self, context: Context, secret: bytes, hash_seed: int) -> None:

@@ -12,10 +12,10 @@ import msgspec
 
 from raftlog.core.versions import CHECKS_SHARD_KEYS
 from raftlog.machine.method import command
-from raftlog.machine.protocols import KnowsItsShard
+from raftlog.machine.optional.protocols import KnowsItsShard
+from raftlog.machine.routing.sharding import call_in, fits_any_shard, shard_of, why_wrong_shard
+from raftlog.machine.routing.split_risks import is_ready_made, varying_names
 from raftlog.machine.shard_key import NotShardable, ShardNumbers
-from raftlog.machine.sharding import call_in, fits_any_shard, shard_of, why_wrong_shard
-from raftlog.machine.split_risks import is_ready_made, varying_names
 from raftlog.machine.state_kinds import run_hook, unwrapped_class, unwrapped_machine
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.tracking.key_lookups import running_scope

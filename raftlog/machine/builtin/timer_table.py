@@ -16,10 +16,10 @@ from sortedcontainers import SortedList
 from raftlog.core.entry import Command
 from raftlog.core.ids import Index, Micros
 from raftlog.machine.method import command, query
-from raftlog.machine.serialization import split_call
 from raftlog.machine.state_machine import TIMERS, Context
 from raftlog.machine.timer_requests import LocalTimerChange, TimerChange, stored_name
 from raftlog.machine.typed_machine import Machine, method_name_in
+from raftlog.machine.values.serialization import split_call
 
 TimerKey: TypeAlias = str | int
 """A timer's name, or its number if the timer is anonymous."""

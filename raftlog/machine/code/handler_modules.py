@@ -21,8 +21,8 @@ from typing import Final
 from raftlog.machine.code.fingerprint import always_imported
 from raftlog.machine.code.sources import sources_of
 from raftlog.machine.handler import handler, handlers_of
-from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import StateMachine
+from raftlog.machine.values.serialization import MachineRefused
 
 _MAX_PATHS: Final = 50_000
 """The max number of files and folders to visit, the nearest first. A class may lie in a home directory."""

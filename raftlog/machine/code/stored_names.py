@@ -29,7 +29,6 @@ from raftlog.machine.errors import TAG_FIELD
 from raftlog.machine.handler import handlers_of
 from raftlog.machine.masking import has_secrets
 from raftlog.machine.saving.plain_data import split_map
-from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_kinds import discard_machine, unwrapped_class
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods, method_name_in
@@ -46,6 +45,7 @@ from raftlog.machine.values.conversions import conversion_of, function_in
 from raftlog.machine.values.models import is_constant_factory
 from raftlog.machine.values.nodes import OBJECT_TYPES, ModelType, classes_of, unwrapped
 from raftlog.machine.values.renames import StoredKeys, first_name
+from raftlog.machine.values.serialization import USER_ERRORS
 from raftlog.machine.values.type_tree import type_tree
 
 _LABEL = "places"

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 
 from raftlog.core.versions import SANDBOXES_COMMANDS
 from raftlog.machine.code.fingerprint import always_imported
-from raftlog.machine.protocols import KeepsFiles
+from raftlog.machine.optional.protocols import KeepsFiles
 from raftlog.machine.sandbox.installation import install
 from raftlog.machine.sandbox.model_clocks import redirect_model_clocks
 from raftlog.machine.sandbox.queries import QueryScope
@@ -28,10 +28,10 @@ from raftlog.machine.sandbox.scope import (
     package_of,
 )
 from raftlog.machine.sandbox.sets import order_copies, order_unpacking
-from raftlog.machine.serialization import contains
 from raftlog.machine.state_machine import Context
 from raftlog.machine.tracking.undo_log import running
 from raftlog.machine.values.nodes import SET_TYPES
+from raftlog.machine.values.serialization import contains
 
 R = TypeVar("R")
 

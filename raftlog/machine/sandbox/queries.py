@@ -7,7 +7,7 @@ from types import FrameType
 from typing import Any
 
 from raftlog.core.ids import Micros
-from raftlog.machine.protocols import LogClock
+from raftlog.machine.optional.protocols import LogClock
 from raftlog.machine.sandbox.scope import Outside, Scope, Source, SourceKind, active, find_caller, run_outside
 
 

@@ -176,10 +176,10 @@ _TIMEOUTS: Final = frozenset(("threading", "queue", "selectors", "asyncio", "con
 """The packages that read a clock only to end a wait, which must end in real time."""
 _FOR_USER: Final = (
     "raftlog.client.", "raftlog.machine.tracking.", "raftlog.machine.values.", "raftlog.machine.atomic.value_codec",
-    "raftlog.machine.applying.partial_updates", "raftlog.past.mistyped_fields",
+    "raftlog.machine.guards.partial_updates", "raftlog.past.mistyped_fields",
     "raftlog.machine.typed_machine", "raftlog.machine.method",  # these decode the arguments of a call
 )  # fmt: skip
-_OWN_FILES: Final = ("raftlog.machine.atomic.record_file", "raftlog.machine.saving.scratch_space")
+_OWN_FILES: Final = ("raftlog.machine.atomic.records.record_file", "raftlog.machine.saving.scratch_space")
 _OWN: Final = ("raftlog", "statemachines", "jepsen_like")
 
 

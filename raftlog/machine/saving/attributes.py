@@ -22,12 +22,6 @@ from msgspec import inspect as shapes
 from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
 from raftlog.machine.errors import union_of
 from raftlog.machine.saving import plain_data
-from raftlog.machine.serialization import (
-    MachineRefused,
-    contains,
-    has_private_fields,
-    why_unsupported,
-)
 from raftlog.machine.tracking.containers import plain_class
 from raftlog.machine.tracking.state import SLOT, level_of, tracked_state, untracked
 from raftlog.machine.tracking.value_tree import has_named_zone
@@ -38,6 +32,12 @@ from raftlog.machine.values.nodes import OBJECT_TYPES, SET_TYPES, unwrapped
 from raftlog.machine.values.object_fields import SCALAR_TYPES, field_names
 from raftlog.machine.values.ordered_sets import PLAIN, in_order
 from raftlog.machine.values.renames import StoredKeys
+from raftlog.machine.values.serialization import (
+    MachineRefused,
+    contains,
+    has_private_fields,
+    why_unsupported,
+)
 from raftlog.machine.values.type_tree import OPAQUE, fits_msgspec, is_native, is_table, type_tree
 
 _STAND_INS: Mapping[Any, Any] = {

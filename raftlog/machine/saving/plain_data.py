@@ -15,11 +15,11 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect as shapes
 
-from raftlog.machine.serialization import MachineRefused, map_deep
 from raftlog.machine.tracking.containers import TrackedDict, TrackedList
 from raftlog.machine.tracking.key_lookups import checking_class
 from raftlog.machine.values.codec import array_head, map_head
 from raftlog.machine.values.nodes import TextType, walk_type
+from raftlog.machine.values.serialization import MachineRefused, map_deep
 from raftlog.machine.values.type_tree import type_tree
 
 _PIECE_BYTES: Final = 1 << 18

@@ -12,8 +12,8 @@ from hashlib import shake_128
 from pathlib import Path
 from typing import Final, Protocol
 
-from raftlog.util import free_space
-from raftlog.util.fsync import sync_contents
+from raftlog.util.files import free_space
+from raftlog.util.files.fsync import sync_contents
 
 MAX_OVERFLOW_BYTES = 128 << 20
 """The max bytes that overflow from one folder. Beyond that, a full disk is a failure."""

@@ -18,9 +18,9 @@ from raftlog.machine import inheritance
 from raftlog.machine.saving import plain_data
 from raftlog.machine.saving.attributes import ClassState, attributes_of, can_save, saved_type
 from raftlog.machine.saving.shared_file import SharedFile
-from raftlog.machine.serialization import MachineRefused, why_unsupported
 from raftlog.machine.tracking.state import level_of
 from raftlog.machine.values.renames import StoredKeys
+from raftlog.machine.values.serialization import MachineRefused, why_unsupported
 from raftlog.util.annotations import annotations_of
 
 PARTS_KEY = "raftlog_parts"

@@ -10,9 +10,9 @@ import msgspec
 from msgspec import NODEFAULT
 from msgspec.inspect import UnionType
 
-from raftlog.machine.approvals import digest_of_loss
 from raftlog.machine.code.stored_names import ITEMS, KEYS, StoredPlace
 from raftlog.machine.saving.encoded_values import Container, Data, container_in, values_in
+from raftlog.machine.stored_values.approvals import digest_of_loss
 from raftlog.machine.stored_values.places import Form, Place, decode_untyped, split_fields, unwrap
 from raftlog.machine.stored_values.varying_defaults import why_class_default_varies, why_factory_varies
 from raftlog.machine.values.codec import UNSET_KEY, conversion_in

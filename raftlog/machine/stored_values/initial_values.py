@@ -6,10 +6,10 @@ from itertools import chain
 
 import msgspec
 
-from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_kinds import discard_machine
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.stored_values.varying_defaults import sample, why_class_default_varies
+from raftlog.machine.values.serialization import USER_ERRORS
 
 EMPTY = frozenset(map(msgspec.msgpack.encode, (None, {}, [], (0, 0, 0))))
 """The encodings of None, of empty containers, and of the totals of an empty table."""

@@ -18,13 +18,13 @@ from raftlog.core.versions import REPAIRS_FIELDS
 from raftlog.machine.code.stored_names import ChangedMeanings
 from raftlog.machine.sandbox.scope import run_outside
 from raftlog.machine.saving.encoded_values import Container, Data, container_in, values_in
-from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_kinds import discard_machine, unwrapped_class
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.stored_values.changes import Change, Kind
 from raftlog.machine.stored_values.places import Form, Place, decode_untyped, split_fields
 from raftlog.machine.tracking.state import level_of
 from raftlog.machine.values.nodes import classes_of
+from raftlog.machine.values.serialization import USER_ERRORS
 from raftlog.machine.values.type_tree import type_tree
 
 _encode = msgspec.msgpack.encode

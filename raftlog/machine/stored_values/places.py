@@ -18,10 +18,10 @@ from raftlog.machine.code.stored_names import (
     part_types,
 )
 from raftlog.machine.saving.encoded_values import Container, Data, container_in, values_in
-from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.values.codec import STATE, TYPE_KEY, Codec, codec_of
 from raftlog.machine.values.conversions import conversion_of, function_in
 from raftlog.machine.values.nodes import OBJECT_TYPES, JsonType, children
+from raftlog.machine.values.serialization import USER_ERRORS
 
 split_fields = msgspec.msgpack.Decoder(dict[str, Raw]).decode
 

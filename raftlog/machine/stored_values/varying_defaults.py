@@ -16,7 +16,7 @@ from types import FrameType
 from typing import Any, Final, NamedTuple
 
 from raftlog.machine.sandbox.scope import Outside, Scope, Source, SourceKind, find_caller
-from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.values.serialization import USER_ERRORS
 from raftlog.util.annotations import annotations_of
 
 _AS_USERS: Final = frozenset((__name__,))

@@ -12,7 +12,6 @@ from typing import Any, Final, Protocol, TypeVar
 from raftlog.core.entry import Command
 from raftlog.core.versions import COMMANDS_ARE_ATOMIC, DIGESTS_WRITES, LEVEL
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.rollback import mark_rolled_back
 from raftlog.machine.shard_key import ShardNumbers
 from raftlog.machine.tracking.adoption import StoredNodes
 from raftlog.machine.tracking.commit import Commit
@@ -20,6 +19,7 @@ from raftlog.machine.tracking.containers import Tracked
 from raftlog.machine.tracking.key_lookups import LookupScope, check_lookups_in
 from raftlog.machine.tracking.new_values import NewValues
 from raftlog.machine.tracking.plan import Plan
+from raftlog.machine.tracking.rollback import mark_rolled_back
 from raftlog.machine.tracking.tracker_builder import prototype_of, why_untrackable
 from raftlog.machine.tracking.trackers import Tracker, Unstorable
 from raftlog.machine.tracking.undo_log import ABSENT, running

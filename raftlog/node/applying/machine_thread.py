@@ -24,7 +24,7 @@ from typing import Final, Protocol, Self
 from raftlog.core.ids import GroupId
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import CallInterrupted, Running
-from raftlog.util.resource_errors import describe_shortage
+from raftlog.util.process.resource_errors import describe_shortage
 
 LOOP_WAIT_SECONDS: Final = 0.008
 """How long the event loop waits for work: twice a time slice, so that only a single long command outlasts the wait."""

@@ -12,8 +12,8 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.command_runner import FAULT
 from raftlog.machine.applying.faults import CallInterrupted
 from raftlog.machine.event import Position
-from raftlog.machine.leader_view import PATIENT_CALLER, QueryCaller
-from raftlog.machine.protocols import HasLongQueries
+from raftlog.machine.optional.leader_view import PATIENT_CALLER, QueryCaller
+from raftlog.machine.optional.protocols import HasLongQueries
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.state_kinds import for_other_threads
 from raftlog.machine.state_machine import MACHINE, AnswerBeside, AnswerLater
@@ -21,7 +21,7 @@ from raftlog.node.applying.machine_thread import INTERRUPT_SECONDS, Runner
 from raftlog.util.clock import Clock
 from raftlog.util.event_loop import future_of_callback
 from raftlog.util.first_run import first_run, observer
-from raftlog.util.resource_errors import describe_shortage
+from raftlog.util.process.resource_errors import describe_shortage
 
 QUERY_TIMEOUT: Final[Micros] = 30_000_000
 """How long a query may take before it is interrupted."""

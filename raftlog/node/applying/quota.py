@@ -5,10 +5,10 @@ from typing import Any
 
 from raftlog.core.ids import GroupId
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.protocols import DiskUsage, QuotaUsage
+from raftlog.machine.optional.protocols import DiskUsage, QuotaUsage
 from raftlog.machine.state_kinds import for_other_threads
-from raftlog.node.conditions import Condition, Problem
-from raftlog.node.skipped_checks import SkippedChecks
+from raftlog.node.reporting.conditions import Condition, Problem
+from raftlog.node.reporting.skipped_checks import SkippedChecks
 from raftlog.util.text import describe_error
 from raftlog.util.units import format_size
 

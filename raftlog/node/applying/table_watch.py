@@ -7,7 +7,7 @@ from raftlog.core.ids import Micros
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.local_failure import with_disk_remedy
 from raftlog.machine.state_kinds import access_to
-from raftlog.node.conditions import NOTICE_SPAN, Condition, Notice
+from raftlog.node.reporting.conditions import NOTICE_SPAN, Condition, Notice
 from raftlog.util.clock import Clock
 
 CHECK_SECONDS = 3600.0

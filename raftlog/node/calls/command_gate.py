@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from raftlog.core.entry import Command
 from raftlog.core.ids import Micros
-from raftlog.machine.leader_view import CommandAdmission, QueryCaller
+from raftlog.machine.optional.leader_view import CommandAdmission, QueryCaller
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.state_machine import MACHINE, AnswerLater
 from raftlog.node.calls.batches import batch_size

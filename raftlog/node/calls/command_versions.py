@@ -10,8 +10,8 @@ from raftlog.core.ids import Micros
 from raftlog.core.membership import Membership
 from raftlog.core.raft import Raft
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.call_signatures import MAX_VERSION
-from raftlog.machine.command_catalog import Shape, decode_catalog, unknown_part
+from raftlog.machine.releases.call_signatures import MAX_VERSION
+from raftlog.machine.releases.command_catalog import Shape, decode_catalog, unknown_part
 from raftlog.machine.result import Result
 from raftlog.machine.state_machine import MACHINE, MALFORMED_VERSION
 from raftlog.machine.typed_machine import method_name_in

@@ -7,7 +7,7 @@ from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId
 from raftlog.core.raft import Raft
 from raftlog.machine.result import Kind, Result, refusal, unknown_call_refusal
 from raftlog.node.calls.batches import CommandBatch
-from raftlog.node.rejection_types import (
+from raftlog.node.reporting.rejection_types import (
     BusyReply,
     ClosingReply,
     ErrorReply,

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from raftlog.core.entry import Command
 from raftlog.core.ids import Micros
 from raftlog.core.raft import Raft
-from raftlog.machine.leader_view import QueuedCommands
+from raftlog.machine.optional.leader_view import QueuedCommands
 from raftlog.machine.result import Result
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node.calls.batches import Done

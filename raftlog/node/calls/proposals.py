@@ -6,7 +6,6 @@ Each replica has one queue. `submit` adds commands, `propose` drains the queue i
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Protocol
 
 from raftlog.core.entry import Command, Entry, encode_commands
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros, NodeId
@@ -36,7 +35,7 @@ from raftlog.node.calls.shard_declaration import NumbersDeclaration, ShardDeclar
 from raftlog.node.context import GroupContext
 from raftlog.node.limits import NodeLimits
 from raftlog.node.membership.leadership_transfer import ELECTION_HEARTBEATS, TransferTracker
-from raftlog.node.metrics import GroupCounts
+from raftlog.node.reporting.metrics import GroupCounts
 from raftlog.node.state.replica_state import ReplicaState
 from raftlog.transport.peer.port import Forward, ForwardReply
 
@@ -53,16 +52,6 @@ FORWARD_TIMEOUT = 5
 _UNCONFIRMED_REPLY = refusal(
     Kind.UNKNOWN, "a command failed on this node, and no quorum has confirmed the result: ask again"
 )
-
-
-class DeploymentHold(Protocol):
-    """Says whether a leader's class is the one that will run new commands (`raftlog.node.deploying`)."""
-
-    @property
-    def holds_commands(self) -> bool: ...
-
-    @property
-    def why_stuck(self) -> str: ...
 
 
 class ProposalQueue:
@@ -85,7 +74,6 @@ class ProposalQueue:
         state: ReplicaState,
         command_versions: CommandVersions,
         counts: GroupCounts,
-        deployer: DeploymentHold,
     ) -> None:
         self._context = context
         self._failpoints = context.failpoints
@@ -99,7 +87,6 @@ class ProposalQueue:
         self._state = state
         self._command_versions = command_versions
         self._counts = counts
-        self._deployer = deployer
         self._queue = CommandQueue(limits.queue)
         self._proposals = Proposals()
         self._forwards = Forwards(context.boot, limits.forwarded, ELECTION_HEARTBEATS * settings.heartbeat)
@@ -312,8 +299,8 @@ class ProposalQueue:
                 reject_all(queue.pop_batches(target), self._errors.rejected(reason, self._settings.heartbeat))
             elif not self._raft.leads:
                 self._forward(queue.pop_batches(target), now)
-            elif self._deployer.holds_commands:
-                if not (reason := self._deployer.why_stuck):
+            elif self._state.keeper.holds_commands:
+                if not (reason := self._state.keeper.why_stuck):
                     return
                 reject_all(queue.pop_batches(target), self._errors.rejected(reason, self._settings.heartbeat))
             elif self._secret.holds_commands:
@@ -381,7 +368,7 @@ class ProposalQueue:
     ) -> Busy | NoSpace | NotLeader | None:
         if (due := gate.due_declaration()) is None:
             return None
-        if self._deployer.holds_commands:
+        if self._state.keeper.holds_commands:
             return Busy(self._settings.heartbeat)
         if not isinstance(outcome := self._raft.propose(encode_commands([due]), now), Proposed):
             return outcome

@@ -8,14 +8,14 @@ from typing import Final
 from raftlog.core.ids import Micros
 from raftlog.core.ready import Read, ReadRefused, ReadReleased
 from raftlog.core.witnesses import Witnesses
-from raftlog.machine.leader_view import QueryCaller
+from raftlog.machine.optional.leader_view import QueryCaller
 from raftlog.machine.result import Result
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node.applying.queries import Answer, Ask, WaitingQuery, deliver_answer
 from raftlog.node.calls.error_replies import ErrorReplies
 from raftlog.node.calls.read_queue import ReadDone, ReadQueue
 from raftlog.node.membership.leadership_transfer import TransferTracker
-from raftlog.node.metrics import GroupCounts
+from raftlog.node.reporting.metrics import GroupCounts
 from raftlog.node.state.replica_state import ReplicaState
 from raftlog.transport.client.consistency import Level
 from raftlog.util.event_loop import future_of_callback

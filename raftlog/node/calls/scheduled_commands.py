@@ -18,7 +18,7 @@ from raftlog.machine.result import Kind, Result
 from raftlog.machine.state_machine import SESSIONS
 from raftlog.machine.typed_machine import method_name_in
 from raftlog.node.calls.proposals import ProposalQueue
-from raftlog.node.conditions import Condition, Notice, Problem
+from raftlog.node.reporting.conditions import Condition, Notice, Problem
 from raftlog.node.state.replica_state import ReplicaState
 
 MAX_TIMERS_PER_ENTRY: Final = 256

@@ -9,7 +9,7 @@ from raftlog.core.raft import Raft
 from raftlog.core.versions import CHECKS_SHARD_KEYS
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.builtin.shard_identity import SHARD_IDENTITY, ShardIdentity
-from raftlog.machine.protocols import KnowsItsShard
+from raftlog.machine.optional.protocols import KnowsItsShard
 from raftlog.machine.shard_key import ShardNumbers
 from raftlog.machine.state_kinds import unwrapped_class
 

@@ -14,8 +14,9 @@ from raftlog.core.ids import Micros
 from raftlog.core.raft import Raft
 from raftlog.core.versions import COMPARES_LAYOUTS
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.call_history import removed_paths, replaced_paths
-from raftlog.machine.call_signatures import (
+from raftlog.machine.method import ADAPTED
+from raftlog.machine.releases.call_history import removed_paths, replaced_paths
+from raftlog.machine.releases.call_signatures import (
     MAX_VERSION,
     STAMP_SHIFT,
     UNDECLARED,
@@ -26,13 +27,12 @@ from raftlog.machine.call_signatures import (
     signatures_of,
     why_outputs_differ,
 )
-from raftlog.machine.method import ADAPTED
 from raftlog.machine.result import Refusal, Result
 from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import MACHINE
 from raftlog.machine.typed_machine import INVALID_ARGUMENT, Machine, machine_methods
 from raftlog.machine.values.codec import array_head
-from raftlog.node.conditions import NOTICE_SPAN, Condition, Notice
+from raftlog.node.reporting.conditions import NOTICE_SPAN, Condition, Notice
 from raftlog.transport.client.frames import Query
 from raftlog.transport.peer.port import Forward
 
@@ -46,8 +46,8 @@ C = TypeVar("C", Command, Query)
 class SignatureCheck:
     """Compares the signatures that one group's callers declare with those of the class that will run their calls.
 
-    `raftlog.machine.call_signatures` describes the protocol. A call without a declaration comes from a client in
-    another language. Its unknown fields may hold mere defaults, so they are ignored, with a notice. But a field
+    `raftlog.machine.releases.call_signatures` describes the protocol. A call without a declaration comes from a client
+    in another language. Its unknown fields may hold mere defaults, so they are ignored, with a notice. But a field
     that a deployment may have renamed fails the call.
     """
 

@@ -7,7 +7,7 @@ from xxhash import xxh3_128_digest
 from raftlog.core.ids import Micros
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.typed_machine import method_name_in
-from raftlog.node.watch_memory import WatchMemory
+from raftlog.node.applying.watch_memory import WatchMemory
 
 _COSTLY: Final[Micros] = 2_000
 """The time from which a query waits in the lane for costly queries, where it cannot delay cheap ones."""

@@ -14,13 +14,13 @@ from typing import Final, cast
 
 from raftlog.core.ids import Micros
 from raftlog.core.versions import SANDBOXES_COMMANDS
-from raftlog.machine.leader_view import QueryCaller
+from raftlog.machine.optional.leader_view import QueryCaller
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.sandbox.queries import report_clock_reads
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node.applying.queries import QUERY_TIMEOUT, Answer, Answers, WaitingQuery, deliver_answer
 from raftlog.node.calls.watch_budget import WatchBudget
-from raftlog.node.metrics import GroupCounts
+from raftlog.node.reporting.metrics import GroupCounts
 from raftlog.node.state.replica_state import ReplicaState
 from raftlog.transport.client.watching import NOTHING, POLL_SECONDS, RESULT_KINDS, UNCHANGED, digest_of
 

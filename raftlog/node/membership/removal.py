@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 from raftlog.core.ids import ClusterId, Micros, NodeId
 from raftlog.core.settings import Settings
-from raftlog.node.conditions import Condition, Notice
+from raftlog.node.reporting.conditions import Condition, Notice
 
 if TYPE_CHECKING:
     from raftlog.core.raft import Raft

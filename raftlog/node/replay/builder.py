@@ -13,8 +13,8 @@ import msgspec
 from raftlog.node.replay.job import JobOutcome, SnapshotJob
 from raftlog.storage.segments.group_index import Stretch
 from raftlog.storage.snapshots import Manifest
-from raftlog.util import hash_seed
-from raftlog.util.resource_errors import one_thread_executor
+from raftlog.util.process import hash_seed
+from raftlog.util.process.resource_errors import one_thread_executor
 from raftlog.util.worker import Worker, WorkerEnded
 
 

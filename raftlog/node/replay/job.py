@@ -14,8 +14,8 @@ from raftlog.core.entry import CommandId
 from raftlog.core.ids import ClusterId, GroupId, Index
 from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.core.versions import FIRST_RELEASE, Versions
-from raftlog.machine.applying.isolation import DecimalSettings
 from raftlog.machine.code.sources import Source
+from raftlog.machine.guards.isolation import DecimalSettings
 from raftlog.machine.state_machine import StateMachine
 from raftlog.storage.snapshots import Manifest, SnapshotId
 from raftlog.util.worker import Importable, NotImportable, describe_machine

@@ -19,8 +19,8 @@ from raftlog.machine.applying.state_parts import digest_attributes
 from raftlog.machine.code.dependencies import libraries
 from raftlog.machine.code.sources import pinned_imports
 from raftlog.machine.saving.stream_format import SnapshotRefused
-from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import ApplyStopped
+from raftlog.machine.values.serialization import MachineRefused
 from raftlog.node.replay.file_readers import UnusableFile, read_entries, read_snapshot
 from raftlog.node.replay.job import JobOutcome, SnapshotJob
 from raftlog.storage.disk import DiskError

@@ -18,7 +18,7 @@ from raftlog.machine.applying.state_parts import AttributeDigest, digest_attribu
 from raftlog.machine.code.fingerprint import own_fingerprint
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.state_machine import StateMachine
-from raftlog.node.digest_budget import digest_cost
+from raftlog.node.results.digest_budget import digest_cost
 from raftlog.storage.result_log import GroupRecords, Header, ResultRecord
 
 _MAX_EXTRA_COST: Micros = 1_000_000

@@ -6,7 +6,7 @@ _MIN_INTERVAL_BYTES: Final = 1 << 20
 
 
 class LogBudget(NamedTuple):
-    """The space for the log of a node's groups without tables, as `raftlog.server.disk_watch` has measured it."""
+    """The space for the log of a node's groups without tables, as the server has measured it."""
 
     free: int
     needed: int

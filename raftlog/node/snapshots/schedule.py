@@ -23,15 +23,15 @@ from raftlog.machine.applying.snapshot_check import MAX_COMPARED_BYTES, has_exte
 from raftlog.machine.code.dependencies import libraries
 from raftlog.machine.code.sources import pinned_sources
 from raftlog.machine.local_failure import LocalFailure
-from raftlog.machine.protocols import CheckpointAt
+from raftlog.machine.optional.protocols import CheckpointAt
 from raftlog.machine.saving import scratch_space
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.state_kinds import access_to, traits_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.applying.event_stream import EventStream
-from raftlog.node.conditions import Condition, Problem
 from raftlog.node.context import GroupContext
 from raftlog.node.replay import MachineSpec, spec_of
+from raftlog.node.reporting.conditions import Condition, Problem
 from raftlog.node.snapshots.builders import (
     RESTORE_CHECK,
     ExportFailed,
@@ -878,7 +878,7 @@ class SnapshotSchedule:
         if (
             (first := wal.first_snapshot(self._group)) is None
             or wal.full
-            or self._context.archived(self._group) != 0
+            or self._context.log_needed_after(self._group) != 0
         ):
             return None
         return first if self._raft.state.log.first == first.meta.last.index + 1 else None
@@ -909,7 +909,7 @@ class SnapshotSchedule:
             target = min(target, oldest_kept, self._raft.role.needed_from - 1)
             if self._has_been_early and keep_count == KEPT_SNAPSHOTS:
                 target = min(target, self._previous_start)
-            if (archived := self._context.archived(group)) is not None:
+            if (archived := self._context.log_needed_after(group)) is not None:
                 target = min(target, archived)
         else:
             target = oldest_kept

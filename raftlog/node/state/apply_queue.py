@@ -33,15 +33,15 @@ from raftlog.machine.applying.state_parts import AttributeDigest, digest_attribu
 from raftlog.machine.event import Emitted, EmittedTooMuch, Position
 from raftlog.machine.local_failure import LocalFailure, with_disk_remedy
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.machine.rollback import NOTHING_CHANGED, ROLLED_BACK
 from raftlog.machine.state_kinds import access_to, traits_of
 from raftlog.machine.state_machine import ApplyStopped, StateMachine
+from raftlog.machine.tracking.rollback import NOTHING_CHANGED, ROLLED_BACK
 from raftlog.node.applying.event_stream import EventStream
 from raftlog.node.applying.machine_thread import Runner
 from raftlog.node.applying.queries import Queries
 from raftlog.node.applying.table_watch import TableWatch
-from raftlog.node.conditions import NOTICE_SPAN, Condition, Notice, Problem
 from raftlog.node.hash_seeds import AWAITS_RESTART
+from raftlog.node.reporting.conditions import NOTICE_SPAN, Condition, Notice, Problem
 from raftlog.transport.peer.connection_log import ERROR, WARNING, OnEvent
 from raftlog.util.clock import Clock
 from raftlog.util.failpoints import INERT, FailpointError, Failpoints

@@ -12,7 +12,7 @@ from raftlog.core.entry import EntryKind
 from raftlog.core.ids import NodeId
 from raftlog.core.raft import Raft
 from raftlog.core.versions import OLDEST_LEVEL, UPGRADE_ALL, why_too_old
-from raftlog.node.conditions import Condition, Problem
+from raftlog.node.reporting.conditions import Condition, Problem
 from raftlog.node.snapshots.schedule import SnapshotSchedule
 from raftlog.node.state.apply_queue import Applied, ApplyQueue
 from raftlog.transport.peer.connection_log import WARNING, OnEvent

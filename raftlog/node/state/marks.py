@@ -29,11 +29,11 @@ from raftlog.core.ready import Proposed
 from raftlog.machine.applying.state_parts import digest_for_mark
 from raftlog.machine.builtin.secret_table import has_calls
 from raftlog.machine.local_failure import LocalFailure
-from raftlog.machine.serialization import USER_ERRORS
 from raftlog.machine.state_kinds import traits_of
+from raftlog.machine.values.serialization import USER_ERRORS
+from raftlog.node.background.fork import ForkFailed
 from raftlog.node.context import GroupContext
-from raftlog.node.digest_budget import digest_cost
-from raftlog.node.fork import ForkFailed
+from raftlog.node.results.digest_budget import digest_cost
 from raftlog.node.snapshots.schedule import SnapshotSchedule
 from raftlog.node.state.apply_queue import Applied, ApplyQueue
 from raftlog.node.state.replay_check import ReplayCheck

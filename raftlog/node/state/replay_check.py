@@ -16,8 +16,8 @@ from raftlog.core.persistent_state import Recovered
 from raftlog.machine.applying.faults import ReplayDiffers
 from raftlog.machine.applying.state_parts import AttributeDigest
 from raftlog.machine.result import Kind
-from raftlog.node.conditions import Condition, Notice, Problem
 from raftlog.node.context import GroupContext
+from raftlog.node.reporting.conditions import Condition, Notice, Problem
 from raftlog.node.results import OLD_FAULT_TEXT, REPLAY_DIFFERS_TEXT
 from raftlog.node.results.expected_results import (
     ExpectedResults,

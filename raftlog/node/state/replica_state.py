@@ -20,9 +20,10 @@ from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.applying.event_stream import EventStream
-from raftlog.node.conditions import Condition
 from raftlog.node.context import GroupContext
+from raftlog.node.extension import CodeKeeper
 from raftlog.node.limits import NodeLimits
+from raftlog.node.reporting.conditions import Condition
 from raftlog.node.snapshots.retention import Retention
 from raftlog.node.snapshots.schedule import SnapshotSchedule
 from raftlog.node.snapshots.transfer import SnapshotFetcher
@@ -32,7 +33,7 @@ from raftlog.node.state.log_feeder import LogFeeder
 from raftlog.node.state.marks import Marks
 from raftlog.node.state.quarantine import Quarantine
 from raftlog.node.state.replay_check import ReplayCheck
-from raftlog.node.state.restorer import StandbyControl, StateRestorer
+from raftlog.node.state.restorer import StateRestorer
 from raftlog.node.state.standing import Permissions, Standing, standings_of
 from raftlog.node.state.state_recorder import StateRecorder
 from raftlog.storage.snapshots import Manifest
@@ -76,9 +77,11 @@ class ReplicaState:
             versions=recovered.base.membership.membership.versions,
             skipped=skipped,
             folder=context.scratch,
-            code=context.codes.code_of(machine),
+            code=context.identify(machine),
             explains_faults=context.explains_faults,
         )
+        self.keeper = CodeKeeper(self)
+        """Takes over whenever the state belongs to other code. An extension may replace it before `start`."""
         self.apply_queue.on_late = context.schedule_run
         self.applier = self.apply_queue.applier
         self.applier.queries.wall_clock = self._present_log_time
@@ -244,14 +247,15 @@ class ReplicaState:
             self._recorder,
             self.snapshot_schedule,
             self.level_gate,
+            self.keeper,
         ):
             yield from reporter.conditions()
 
     # -- the replica's life and runs
 
-    def start(self, deployer: StandbyControl) -> None:
-        """Begin restoring the state. `deployer` takes over whenever a state belongs to other code."""
-        self._restorer.deployer = deployer
+    def start(self) -> None:
+        """Begin restoring the state."""
+        self._restorer.keeper = self.keeper
         self._restorer.begin()
         if traits_of(self.applier.class_versions.newest).shares_rows:
             self.context.start_background(self._restorer.check_tables_for_ever())
@@ -461,9 +465,7 @@ class ReplicaState:
         elif not self.applier.gate.has_own_state:  # the switch to the own code was not committed after all
             self._restorer.begin()
         else:
-            self._restorer.deployer.on_superseded(
-                self.applier.gate.deployment, refusal, self._restorer.usable_snapshot
-            )
+            self.keeper.on_superseded(self.applier.gate.deployment, refusal, self._restorer.usable_snapshot)
 
     def evidence(self, snapshot: Index) -> Evidence:
         """Return what the replica knows at first hand, given its snapshot. A wrong state proves nothing."""

@@ -4,12 +4,11 @@ import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from functools import partial
 from itertools import chain, repeat
-from typing import Protocol, TypeAlias
+from typing import TypeAlias
 
 from raftlog.core.deployment import Code, Deployment
 from raftlog.core.ids import GroupId
 from raftlog.core.raft import Raft
-from raftlog.machine.applying.faults import OtherCode
 from raftlog.machine.applying.group_state import RestoredState
 from raftlog.machine.applying.live_rows import without_table_files
 from raftlog.machine.local_failure import LocalFailure
@@ -18,6 +17,7 @@ from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused
 from raftlog.machine.state_kinds import access_to
 from raftlog.node.applying import table_watch
 from raftlog.node.context import GroupContext
+from raftlog.node.extension import CodeKeeper
 from raftlog.node.snapshots.retention import Retention
 from raftlog.node.snapshots.schedule import SnapshotSchedule
 from raftlog.node.state.apply_queue import ApplyQueue
@@ -30,22 +30,6 @@ from raftlog.transport.peer.connection_log import WARNING, OnEvent
 _BACKOFF = (0.2, 0.5, 1.0, 2.0, 5.0)
 """The backoff, in seconds, after disk errors. The last delay repeats indefinitely."""
 Work: TypeAlias = Callable[[], Coroutine[object, object, None]]
-
-
-class StandbyControl(Protocol):
-    """Takes over a replica whose state belongs to other code (`raftlog.node.deploying`)."""
-
-    def foreign_code(self, deployment: Deployment | None) -> Code | None: ...
-
-    def stand_by(
-        self, base: Manifest | None, code: Code | None, deployment: Deployment | None = None
-    ) -> None: ...
-
-    def stop_standing_by(self) -> None: ...
-
-    def on_superseded(self, deployment: Deployment, refusal: OtherCode, base: Manifest | None) -> None: ...
-
-    def on_snapshot_read(self, deployment: Deployment | None) -> None: ...
 
 
 class _OfOtherCode(Exception):
@@ -74,7 +58,7 @@ class StateRestorer:
     Invariants: only the latest attempt replaces the state; no state is served until then.
     """
 
-    deployer: StandbyControl
+    keeper: CodeKeeper
 
     def __init__(
         self,
@@ -110,11 +94,11 @@ class StateRestorer:
             self._wait_for(manifest)
             self._context.start_background(self._restore(manifest, self._attempt))
             return
-        self.deployer.stop_standing_by()
+        self.keeper.stop_standing_by()
         self._marks.on_replaced()
         self._snapshot_schedule.on_state_replaced()
-        if self._raft.state.log.first == 1 and (code := self.deployer.foreign_code(None)) is not None:
-            self.deployer.stand_by(None, code)
+        if self._raft.state.log.first == 1 and (code := self.keeper.foreign_code(None)) is not None:
+            self.keeper.stand_by(None, code)
         elif self._raft.state.log.first == 1:
             self._apply_queue.restart_from_empty()
         else:
@@ -153,7 +137,7 @@ class StateRestorer:
         self._context.start_background(self._use_another_snapshot(manifest, self._attempt))
 
     def _wait_for(self, manifest: Manifest) -> None:
-        self.deployer.stop_standing_by()
+        self.keeper.stop_standing_by()
         self._marks.on_replaced()
         self._apply_queue.await_state(manifest.meta.last.index)
 
@@ -210,8 +194,8 @@ class StateRestorer:
             )
         except _OfOtherCode as other:
             if attempt == self._attempt:
-                self.deployer.on_snapshot_read(other.deployment)
-                self.deployer.stand_by(manifest, other.code, other.deployment)
+                self.keeper.on_snapshot_read(other.deployment)
+                self.keeper.stand_by(manifest, other.code, other.deployment)
                 await self._snapshot_schedule.compact()
             return
         except SnapshotDamaged as damage:
@@ -228,7 +212,7 @@ class StateRestorer:
             and attempt == self._attempt
             and self._apply_queue.install_state(last_entry.index, rebuilt)
         ):
-            self.deployer.on_snapshot_read(rebuilt.deployment)
+            self.keeper.on_snapshot_read(rebuilt.deployment)
             self._snapshot_schedule.on_state_replaced()
             if rebuilt.missing:
                 self._on_event(
@@ -249,7 +233,7 @@ class StateRestorer:
         self._context.schedule_full_run()
 
     def _check_code(self, head: SnapshotHead) -> None:
-        if (code := self.deployer.foreign_code(head.deployment)) is not None:
+        if (code := self.keeper.foreign_code(head.deployment)) is not None:
             raise _OfOtherCode(code, head.deployment)
 
     async def _check_shared(self, manifest: Manifest, attempt: int) -> None:

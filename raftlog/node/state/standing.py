@@ -18,7 +18,7 @@ class Standing(Enum):
     DISPUTED = auto()
     """The state differs from the leader's, and either may be right. Ends when the digests match, or the node leads."""
     STANDBY = auto()
-    """The node's code is not in force. Ends with a switch to that code (`raftlog.node.deploying`)."""
+    """The node's code is not in force. Ends with a switch to that code (`raftlog.deploy`)."""
     HALTED = auto()
     """The replay differs from what was acknowledged. Ends when an operator accepts that, or with a peer's snapshot."""
     STOPPED = auto()

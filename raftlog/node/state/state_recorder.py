@@ -19,12 +19,12 @@ from raftlog.machine.applying.state_parts import (
     has_stable_digest,
 )
 from raftlog.machine.local_failure import LocalFailure
-from raftlog.machine.protocols import KeepsTimes
-from raftlog.machine.serialization import USER_ERRORS
-from raftlog.node.conditions import Condition, Problem
+from raftlog.machine.optional.protocols import KeepsTimes
+from raftlog.machine.values.serialization import USER_ERRORS
+from raftlog.node.background.fork import ForkFailed
 from raftlog.node.context import GroupContext
-from raftlog.node.digest_budget import BYTES_PER_MICROSECOND, digest_cost
-from raftlog.node.fork import ForkFailed
+from raftlog.node.reporting.conditions import Condition, Problem
+from raftlog.node.results.digest_budget import BYTES_PER_MICROSECOND, digest_cost
 from raftlog.node.state.apply_queue import Applied, ApplyQueue
 from raftlog.node.state.quarantine import Quarantine
 from raftlog.node.state.replay_check import ReplayCheck

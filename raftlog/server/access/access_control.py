@@ -16,12 +16,12 @@ import msgspec
 from raftlog.core.entry import OWN_NODE, AuthenticatedCommand, Command
 from raftlog.core.topology import machine_name_in
 from raftlog.machine.builtin.sessions import Sessions
-from raftlog.machine.call_signatures import name_in
 from raftlog.machine.calls import method_named
 from raftlog.machine.method import Method
-from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.releases.call_signatures import name_in
 from raftlog.machine.state_machine import GROUPS, MACHINE, PAGE_QUERY, SESSIONS, StateMachine
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.serialization import USER_ERRORS
 from raftlog.node.remote_view import REPLICA_VIEW
 from raftlog.server.access.access_list import AccessList, BadAccessList, read_access_list
 from raftlog.server.access.caller import Caller, fingerprint

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 
-from raftlog.machine.naming import why_invalid_name
+from raftlog.machine.routing.naming import why_invalid_name
 from raftlog.server.access.caller import Caller
 from raftlog.server.access.roles import CLUSTER, AccessRole, Rights, Scope, combine_rights
 from raftlog.transport.address import normalize_host

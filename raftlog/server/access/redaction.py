@@ -8,7 +8,7 @@ source, and a new condition is withheld until it is listed here.
 from collections.abc import Iterable
 from typing import Final
 
-from raftlog.node.conditions import Notice, Problem
+from raftlog.node.reporting.conditions import Notice, Problem
 from raftlog.pb import admin_pb2 as pb
 from raftlog.server.access.roles import AccessRole, Rights
 

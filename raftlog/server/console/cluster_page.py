@@ -8,12 +8,11 @@ import msgspec
 from aiohttp import web
 
 from raftlog.admin import Refused, Unreachable
-from raftlog.admin.deployments import describe_codes, known_codes
-from raftlog.admin.group_view import GroupView, group_views, select_groups
-from raftlog.admin.outages import describe_tolerance, name_at
-from raftlog.admin.redundancy import Redundancy
-from raftlog.admin.snapshots import NoSnapshot, take_snapshot
-from raftlog.admin.status import (
+from raftlog.admin.reports.deployments import describe_codes, known_codes
+from raftlog.admin.reports.group_view import GroupView, group_views, select_groups
+from raftlog.admin.reports.outages import describe_tolerance, name_at
+from raftlog.admin.reports.redundancy import Redundancy
+from raftlog.admin.reports.status import (
     NodeStatuses,
     cluster_figures,
     cluster_problem,
@@ -22,8 +21,9 @@ from raftlog.admin.status import (
     machine_values,
     node_values,
 )
+from raftlog.admin.snapshots import NoSnapshot, take_snapshot
 from raftlog.core.ids import META_GROUP, GroupId, NodeId
-from raftlog.machine.directory import NoSuchMachine
+from raftlog.machine.routing.directory import NoSuchMachine
 from raftlog.node.state.apply_queue import RECENT_ENTRIES
 from raftlog.pb.admin_pb2 import StatusReply
 from raftlog.server.access import AccessRole
@@ -33,7 +33,7 @@ from raftlog.server.console.page import sentence
 from raftlog.server.console.status_poller import StatusPoller
 from raftlog.server.console.time_series import FINE_SECONDS
 from raftlog.server.http.routing import CALLER_ROLE, Handler, HttpRefused, Route, json_response
-from raftlog.util.stray_files import is_stray
+from raftlog.util.files.stray_files import is_stray
 from raftlog.util.units import parse_duration
 
 ENTRIES_SHOWN = RECENT_ENTRIES

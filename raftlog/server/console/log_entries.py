@@ -13,11 +13,11 @@ from raftlog.machine.call_errors import call_error
 from raftlog.machine.masking import masked_call
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.seal import SEAL
-from raftlog.machine.serialization import split_call
 from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import MACHINE, StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.durations import write_milliseconds
+from raftlog.machine.values.serialization import split_call
 from raftlog.server.console.page import explain, sentence
 from raftlog.util.text import printable
 from raftlog.util.units import format_size

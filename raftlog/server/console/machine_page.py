@@ -18,14 +18,14 @@ from zoneinfo import ZoneInfo
 import msgspec
 from aiohttp import web
 
-from raftlog.admin.record_groups import RecordGroupStatus, known_record_groups
-from raftlog.admin.table_sizes import TABLE_SIZES
+from raftlog.admin.reports.record_groups import RecordGroupStatus, known_record_groups
+from raftlog.admin.reports.table_sizes import TABLE_SIZES
 from raftlog.core.topology import machine_name_in
+from raftlog.machine.as_json.json_calls import arguments_form
+from raftlog.machine.as_json.json_form import BadJson, Components, Member, default_text, parse_json
 from raftlog.machine.call_errors import CallError, CallFailed, MachineFault
 from raftlog.machine.calls import method_named
 from raftlog.machine.errors import MachineError
-from raftlog.machine.json_calls import arguments_form
-from raftlog.machine.json_form import BadJson, Components, Member, default_text, parse_json
 from raftlog.machine.method import Method
 from raftlog.machine.result import Refusal
 from raftlog.machine.state_kinds import traits_of
@@ -42,7 +42,7 @@ from raftlog.server.console.page import (
     explain,
     sentence,
 )
-from raftlog.server.console.past_queries import PastReader, PastUnavailable
+from raftlog.server.console.past import PastQueries, PastUnavailable
 from raftlog.server.console.result_times import with_times
 from raftlog.server.console.status_poller import StatusPoller
 from raftlog.server.http.call_runner import CallOptions, dispatch, reject_preconditions
@@ -135,7 +135,7 @@ class MachinePages:
     """The routes behind the state machine pages. They respond with blocks of text, which the browser lays out."""
 
     def __init__(
-        self, machines: HttpMachines, past: PastReader, poller: StatusPoller, log: Callable[..., None]
+        self, machines: HttpMachines, past: PastQueries, poller: StatusPoller, log: Callable[..., None]
     ) -> None:
         self._poller = poller
         self._machines = machines

@@ -14,12 +14,12 @@ from typing import Any, Final, Literal, ParamSpec, Self, TypeVar
 
 import msgspec
 
-from raftlog.admin.record_groups import RecordGroupStatus
+from raftlog.admin.reports.record_groups import RecordGroupStatus
 from raftlog.core.topology import shard_name
+from raftlog.machine.as_json.plain_values import fields_of
 from raftlog.machine.calls import is_query
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Method
-from raftlog.machine.plain_values import fields_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.machine.values.codec import ARGUMENTS, codec_of

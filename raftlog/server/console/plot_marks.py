@@ -5,8 +5,8 @@ from typing import Literal
 
 import msgspec
 
-from raftlog.admin.deployments import known_codes
-from raftlog.admin.group_view import GroupView
+from raftlog.admin.reports.deployments import known_codes
+from raftlog.admin.reports.group_view import GroupView
 
 _MAX_MARKS = 1_000
 

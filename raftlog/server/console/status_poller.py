@@ -5,8 +5,8 @@ import time
 from collections.abc import Callable, Sequence
 
 from raftlog.admin import Operator, StatusReply
-from raftlog.admin.group_view import GroupView, group_views
-from raftlog.admin.status import NodeStatuses, cluster_statuses
+from raftlog.admin.reports.group_view import GroupView, group_views
+from raftlog.admin.reports.status import NodeStatuses, cluster_statuses
 from raftlog.server.console.plot_marks import PlotMarks
 from raftlog.server.console.time_series import SPACING, LoadHistory, NodeLoad, Sample
 

@@ -10,7 +10,7 @@ from typing import Any, Never, ParamSpec, Self, TypeVar
 
 import msgspec
 
-from raftlog.admin.record_groups import RECORD_GROUPS, RecordGroupStatus
+from raftlog.admin.reports.record_groups import RECORD_GROUPS, RecordGroupStatus
 from raftlog.client import Compacted
 from raftlog.core.entry import Command
 from raftlog.core.group_list import NO_GROUPS
@@ -23,7 +23,7 @@ from raftlog.machine.event import Emitted, Position
 from raftlog.machine.invalid_defaults import lenient_decoder
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Refusal, Result, refusal
-from raftlog.machine.split_routing import is_rejected_by_split
+from raftlog.machine.routing.split_routing import is_rejected_by_split
 from raftlog.machine.state_machine import MACHINE, StateMachine
 from raftlog.node import Node
 from raftlog.node.remote_view import ReplicaView, read_events

@@ -12,7 +12,7 @@ from raftlog.machine.call_errors import CallFailed, call_error
 from raftlog.machine.event import Position
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.machine.split_routing import is_rejected_by_split
+from raftlog.machine.routing.split_routing import is_rejected_by_split
 from raftlog.node.remote_view import MAX_WAIT, REPLICA_VIEW, EventBatch, ReplicaView, ViewRequest
 from raftlog.server.services.dispatcher import run_adapted
 from raftlog.server.services.gateway import Gateway

@@ -21,7 +21,7 @@ from raftlog.server.address import Address, why_not_bound
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.front_end.own_node import CURRENT_PERMIT, OwnNode
-from raftlog.server.internal_errors import HANDLER_ERRORS, is_disconnect, raise_own_cancellation
+from raftlog.server.runtime.internal_errors import HANDLER_ERRORS, is_disconnect, raise_own_cancellation
 from raftlog.server.services.routing import RunningMachine, is_placed, running_machines
 from raftlog.transport.tls_grpc import HANDSHAKE_SECONDS
 from raftlog.util.text import describe_error

@@ -15,15 +15,15 @@ import grpc.aio
 from raftlog.node.replica import NoSuchGroup
 from raftlog.server.access import Access, OwnNodePermit
 from raftlog.server.access.grpc_guard import caller_of, permit_of
-from raftlog.server.connection_limit import ConnectionLimit
-from raftlog.server.internal_errors import INTERNAL_ERROR
+from raftlog.server.runtime.connection_limit import ConnectionLimit
+from raftlog.server.runtime.internal_errors import INTERNAL_ERROR
 from raftlog.server.services import CallRefused, Code, EventService, Service
 from raftlog.storage import DiskError, DiskFull
 from raftlog.transport.client.link import Link, LinkBroken, Purpose
 from raftlog.transport.direct import SWITCH, DirectConnection, DirectPort, Offer
 from raftlog.transport.grpc_errors import GRPC_ERRORS, raise_if_cancelled, set_status
 from raftlog.transport.struct_codec import BadFrame
-from raftlog.util.resource_errors import describe_shortage
+from raftlog.util.process.resource_errors import describe_shortage
 
 _Context = grpc.aio.ServicerContext[bytes, bytes]
 _Unary = Callable[[bytes], Awaitable[bytes]]

@@ -16,20 +16,21 @@ from grpc_health.v1 import health_pb2 as pb
 from grpc_reflection.v1alpha import reflection
 from grpc_reflection.v1alpha.reflection_pb2 import ServerReflectionRequest
 
+from raftlog.admin.methods import METHODS
 from raftlog.admin.methods import SERVICE as ADMIN
 from raftlog.core.ids import ClusterId
 from raftlog.pb import admin_pb2, client_pb2, raft_pb2  # noqa: F401 - server reflection finds them by their names
 from raftlog.server.access.grpc_guard import GrpcGuard
 from raftlog.server.address import Address, why_not_bound
-from raftlog.server.admin_service import CALLS, Administration, OperatorService, answer_operator
-from raftlog.server.certificate_renewal import CertificateRenewal
+from raftlog.server.admin_service import Administration, OperatorService, answer_operator
 from raftlog.server.context import ServerContext
 from raftlog.server.errors import CannotServe
 from raftlog.server.grpc.log_service import LOG, LogService, answer_unary
 from raftlog.server.grpc.stream_generators import StreamGenerators
 from raftlog.server.listener import node_hosts
+from raftlog.server.monitoring.status import DirectLinks
+from raftlog.server.runtime.certificate_renewal import CertificateRenewal
 from raftlog.server.services import EventService, Service
-from raftlog.server.status import DirectLinks
 from raftlog.transport.direct import DirectPort
 from raftlog.transport.grpc_errors import fit_details
 from raftlog.transport.grpc_options import server_options
@@ -234,7 +235,7 @@ def admin_handlers(
         return handle
 
     handlers: dict[str, grpc.RpcMethodHandler[bytes, bytes]] = {
-        call: grpc.unary_unary_rpc_method_handler(handler(call)) for call in CALLS
+        call: grpc.unary_unary_rpc_method_handler(handler(call)) for call in METHODS
     }
     return grpc.method_handlers_generic_handler(ADMIN, handlers)
 

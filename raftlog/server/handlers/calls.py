@@ -18,7 +18,7 @@ from raftlog.machine.calls import decode_result, is_query, version_of
 from raftlog.machine.handler import Handler
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Refusal, Result, UnknownCallRefusal
-from raftlog.machine.sharding import NoShardKey
+from raftlog.machine.routing.sharding import NoShardKey
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.codec import without_unset_fields
 from raftlog.server.services.dispatcher import Dispatcher, Request

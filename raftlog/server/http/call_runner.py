@@ -16,16 +16,16 @@ from aiohttp import web
 from raftlog.client.client import reflected_for
 from raftlog.client.methods import probe_encoded, run_encoded
 from raftlog.core.ids import GroupId
+from raftlog.machine.as_json.json_calls import error_fields
+from raftlog.machine.as_json.json_form import Form
 from raftlog.machine.builtin.idempotency import key_alias
 from raftlog.machine.call_errors import CallError
 from raftlog.machine.calls import decode_result, is_query
 from raftlog.machine.errors import MachineError
-from raftlog.machine.json_calls import error_fields
-from raftlog.machine.json_form import Form
 from raftlog.machine.method import Call, Method
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.machine.serialization import approximate_size
-from raftlog.machine.sharding import NoShardKey
+from raftlog.machine.routing.sharding import NoShardKey
+from raftlog.machine.values.serialization import approximate_size
 from raftlog.server.access import AccessRole
 from raftlog.server.http.access_guard import caller_of
 from raftlog.server.http.routing import PERMIT, PREFIX, HttpRefused, TargetMachine

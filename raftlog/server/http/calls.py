@@ -9,10 +9,10 @@ import msgspec
 from aiohttp import web
 
 from raftlog.core.topology import shard_name
+from raftlog.machine.as_json.json_calls import read_arguments, result_form
+from raftlog.machine.as_json.json_form import BadJson
 from raftlog.machine.calls import is_query
 from raftlog.machine.errors import MachineError
-from raftlog.machine.json_calls import read_arguments, result_form
-from raftlog.machine.json_form import BadJson
 from raftlog.machine.method import Method
 from raftlog.machine.result import Result
 from raftlog.server.access import AccessRole
@@ -56,7 +56,7 @@ from raftlog.server.services.routing import match_method, methods_of
 def call_routes(machines: HttpMachines) -> Sequence[Route]:
     """Return the routes `POST /v1/METHOD`, which take arguments by name and respond with `{"result": ...}`.
 
-    Values are in the form of `raftlog.machine.json_form`. `POST /v1/all-shards/METHOD` runs a
+    Values are in the form of `raftlog.machine.as_json.json_form`. `POST /v1/all-shards/METHOD` runs a
     call in each shard, and its result is the list of their results.
     """
 

@@ -10,14 +10,14 @@ from aiohttp import web
 
 from raftlog.server.http.request_body import MAX_BODY_BYTES
 from raftlog.server.http.routing import UNREADABLE_BODY, Handler, HttpRefused, json_response
-from raftlog.server.internal_errors import (
+from raftlog.server.runtime.internal_errors import (
     HANDLER_ERRORS,
     INTERNAL_ERROR,
     is_disconnect,
     raise_own_cancellation,
 )
 from raftlog.server.services.failures import CALL_FAILURES, Applied, classify
-from raftlog.util.resource_errors import describe_shortage
+from raftlog.util.process.resource_errors import describe_shortage
 from raftlog.util.text import printable
 
 EVENT_STREAM = "text/event-stream"

@@ -13,10 +13,10 @@ from raftlog.client.dial_queue import no_dial, wait_to_dial
 from raftlog.client.merged_shards import UNAVAILABLE_SECONDS
 from raftlog.client.subscription import Batch
 from raftlog.core.topology import machine_name_in
+from raftlog.machine.as_json.json_form import class_form
 from raftlog.machine.call_errors import CallFailed
 from raftlog.machine.event import BEGINNING, NOW, AnyEvent, Now, Position, parse_start
-from raftlog.machine.json_form import class_form
-from raftlog.machine.serialization import approximate_size
+from raftlog.machine.values.serialization import approximate_size
 from raftlog.server.access import AccessRole
 from raftlog.server.http.routing import (
     PERMIT,
@@ -55,7 +55,7 @@ def event_routes(machines: HttpMachines) -> Sequence[Route]:
     Query parameters: `from` (a position, or `now`, which includes the events of every command called after the
     response begins), `prefix` (of keys), and `kind` (repeatable).
 
-    Events are in the form of `raftlog.machine.json_form`.
+    Events are in the form of `raftlog.machine.as_json.json_form`.
     """
 
     async def stream(request: web.Request) -> web.StreamResponse:

@@ -20,15 +20,15 @@ import msgspec
 from aiohttp import web
 
 from raftlog.client import Client
+from raftlog.machine.as_json.json_form import class_form
 from raftlog.machine.call_errors import InvalidArgument
 from raftlog.machine.calls import received_arguments
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Now, Position
-from raftlog.machine.json_form import class_form
 from raftlog.machine.method import Method
-from raftlog.machine.serialization import approximate_size
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.serialization import approximate_size
 from raftlog.server.access import AccessRole, Scope
 from raftlog.server.http.call_runner import (
     CALL_PARAMETERS,

@@ -21,16 +21,16 @@ from prometheus_client.metrics_core import (
 )
 from prometheus_client.registry import Collector
 
-from raftlog.admin.figures import Gauges
-from raftlog.admin.redundancy import Redundancy
-from raftlog.admin.status import FIGURES
+from raftlog.admin.placement_status import PlacementStatus
+from raftlog.admin.reports.figures import Gauges
+from raftlog.admin.reports.redundancy import Redundancy
+from raftlog.admin.reports.status import FIGURES
 from raftlog.core.ids import NodeId
 from raftlog.core.membership import Membership
 from raftlog.machine.builtin.outbox import HandlerStatus
 from raftlog.machine.result import Kind
-from raftlog.node.conditions import Condition, Notice, Problem
-from raftlog.node.metrics import BUCKET_BOUNDS, GroupMeasures, Histogram, NodeMeasures, ResultCounts
-from raftlog.node.placement.status import PlacementStatus
+from raftlog.node.reporting.conditions import Condition, Notice, Problem
+from raftlog.node.reporting.metrics import BUCKET_BOUNDS, GroupMeasures, Histogram, NodeMeasures, ResultCounts
 from raftlog.server.access import AccessRole
 from raftlog.server.http.routing import Route
 

@@ -7,8 +7,8 @@ from typing import Any
 
 from aiohttp import web
 
-from raftlog.machine.directory import sole_match
-from raftlog.machine.json_form import Components
+from raftlog.machine.as_json.json_form import Components
+from raftlog.machine.routing.directory import sole_match
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.server.access import AccessRole

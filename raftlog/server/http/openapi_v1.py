@@ -5,9 +5,9 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from raftlog.machine.as_json.json_calls import arguments_form, result_form
+from raftlog.machine.as_json.json_form import Components, Schema, class_form, error_form
 from raftlog.machine.errors import MachineError, subclasses_of
-from raftlog.machine.json_calls import arguments_form, result_form
-from raftlog.machine.json_form import Components, Schema, class_form, error_form
 from raftlog.machine.method import Method
 from raftlog.machine.typed_machine import Machine, machine_methods, public_methods
 from raftlog.server.http.call_runner import (

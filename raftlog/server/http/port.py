@@ -21,12 +21,12 @@ from aiohttp.http import RawRequestMessage, StreamWriter
 
 from raftlog.server.access import AccessRole
 from raftlog.server.address import Address, http_bind_error_message
-from raftlog.server.connection_limit import ConnectionLimit
 from raftlog.server.http.access_guard import HttpGuard
 from raftlog.server.http.error_responses import EVENT_STREAM, HttpConnection, answer_errors, retry_later
 from raftlog.server.http.request_body import MAX_BODY_BYTES as MAX_BODY_BYTES
 from raftlog.server.http.request_body import DecodedBody, receiving_body
 from raftlog.server.http.routing import CALLER_ROLE, PERMIT, Handler, HttpRefused, Route
+from raftlog.server.runtime.connection_limit import ConnectionLimit
 from raftlog.transport.tls_grpc import HANDSHAKE_SECONDS
 
 _FOR_HEAD: web.RequestKey[bool] = web.RequestKey("for HEAD")

@@ -11,7 +11,7 @@ from aiohttp.http import HttpProcessingError
 from raftlog.client import Client
 from raftlog.client.client import reflected_for
 from raftlog.core.ids import Index
-from raftlog.machine.directory import NoSuchMachine
+from raftlog.machine.routing.directory import NoSuchMachine
 from raftlog.machine.state_kinds import for_other_threads
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node

@@ -9,8 +9,8 @@ from functools import partial
 
 from aiohttp import web
 
-from raftlog.machine.serialization import approximate_size
-from raftlog.node.watch_memory import Outbox, Share, WatchMemory
+from raftlog.machine.values.serialization import approximate_size
+from raftlog.node.applying.watch_memory import Outbox, Share, WatchMemory
 
 AWAITS_ROOM: web.RequestKey[bool] = web.RequestKey("awaits_room")
 """Request key of whether a stream waits for memory, and not for its state machine."""

@@ -10,14 +10,14 @@ from weakref import WeakValueDictionary
 import msgspec
 from aiohttp import web
 
+from raftlog.machine.as_json.json_calls import read_words, result_form
+from raftlog.machine.as_json.json_form import BadJson
 from raftlog.machine.calls import is_query
 from raftlog.machine.errors import MachineError
-from raftlog.machine.json_calls import read_words, result_form
-from raftlog.machine.json_form import BadJson
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.values.renames import json_names
-from raftlog.node.watch_memory import Outbox
+from raftlog.node.applying.watch_memory import Outbox
 from raftlog.server.access import AccessRole
 from raftlog.server.http.call_runner import (
     CallOptions,

@@ -20,17 +20,17 @@ from raftlog.core.entry import MAX_COMMANDS, Command
 from raftlog.core.ids import META_GROUP, GroupId, Term
 from raftlog.core.split import replacing_split
 from raftlog.core.witnesses import Witnesses
-from raftlog.machine.call_signatures import check_declarations
 from raftlog.machine.event import Position
-from raftlog.machine.leader_view import QueryCaller
+from raftlog.machine.optional.leader_view import QueryCaller
+from raftlog.machine.releases.call_signatures import check_declarations
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.machine.split_risks import GROUP_NUMBERS
-from raftlog.machine.split_routing import WAS_SPLIT
+from raftlog.machine.routing.split_risks import GROUP_NUMBERS
+from raftlog.machine.routing.split_routing import WAS_SPLIT
 from raftlog.machine.state_machine import GROUPS, MACHINE
 from raftlog.node import Node
 from raftlog.node.applying.queries import SLICE_BYTES, Answer, Answers, LateResult
+from raftlog.node.applying.watch_memory import Outbox
 from raftlog.node.remote_view import REPLICA_VIEW
-from raftlog.node.watch_memory import Outbox
 from raftlog.server.access import AccessRole, Permit
 from raftlog.server.services.dispatcher import Dispatcher, Forwarder
 from raftlog.server.services.limits import ServiceLimits
@@ -579,15 +579,15 @@ class CallChecks:
 
     def record_calls(self, received: ReceivedFrame, calls: Sequence[Command | Query]) -> None:
         """Pass admitted calls to the replica's `CallSamples`."""
-        if (samples := self._dispatcher.samples_of(received.group)) is not None:
-            samples.add(calls, self._client)
+        if (observer := self._dispatcher.observer_of(received.group)) is not None:
+            observer.on_calls(calls, self._client)
             # Other nodes also name the group when they forward the calls of a placed group.
             if (
                 not received.routing
                 and not is_placed(self._node, received.group)
                 and calls[0].machine == MACHINE
             ):
-                samples.add_feature(GROUP_NUMBERS, self._client)
+                observer.on_feature(GROUP_NUMBERS, self._client)
 
     def may_write(self, group: GroupId) -> bool:
         """Return whether the client has a role for any command of a group."""

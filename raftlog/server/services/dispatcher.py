@@ -23,21 +23,21 @@ from raftlog.core.versions import KEEPS_VALUES
 from raftlog.machine.builtin.idempotency import key_fields
 from raftlog.machine.builtin.sessions import NOT_RUN, PROBE
 from raftlog.machine.call_errors import CallFailed, CallForbidden, CallTooLarge
-from raftlog.machine.call_signatures import Adaptation, accepted_in, declare
-from raftlog.machine.leader_view import QueryCaller
 from raftlog.machine.method import Call
+from raftlog.machine.optional.leader_view import QueryCaller
+from raftlog.machine.releases.call_signatures import Adaptation, accepted_in, declare
 from raftlog.machine.result import Kind, Refusal, Result, refusal
+from raftlog.machine.routing.sharding import MalformedCall, call_in, merge_results
+from raftlog.machine.routing.split_routing import group_with_result, is_rejected_by_split
 from raftlog.machine.seal import SEALED
 from raftlog.machine.shard_key import NotShardable
-from raftlog.machine.sharding import MalformedCall, call_in, merge_results
-from raftlog.machine.split_routing import group_with_result, is_rejected_by_split
 from raftlog.machine.state_machine import MACHINE, SESSIONS
 from raftlog.node import Node
 from raftlog.node.applying.queries import Answer
-from raftlog.node.calls.call_samples import CallSamples
+from raftlog.node.extension import CallObserver
 from raftlog.server.access import AccessRole, Permit
 from raftlog.server.access.access_control import is_only_for_nodes, reveals_stored_data
-from raftlog.server.internal_errors import INTERNAL_ERROR
+from raftlog.server.runtime.internal_errors import INTERNAL_ERROR
 from raftlog.server.services.failures import CallFailure, FailureKind, user_code
 from raftlog.server.services.limits import ServiceLimits
 from raftlog.server.services.routing import (
@@ -253,8 +253,8 @@ class Dispatcher:
                     else groups_after_split(topology, group, request.machine, request.body, request.level)
                 )
                 return await self._run_in_each(children, request, execute, all_shards=all_shards)
-            if (samples := self.samples_of(group)) is not None and samples.watcher is not None:
-                samples.watcher.on_sender(request.body, request.client)
+            if (observer := self.observer_of(group)) is not None:
+                observer.on_sender(request.body, request.client)
             response = await execute(group, request)
             if not is_rejected_by_split(response.result):
                 return [(group, response)]
@@ -267,8 +267,8 @@ class Dispatcher:
         gateway = self.gateway if is_forwarded(node, group) else None
         if gateway is None and not node.serves(group):
             raise CallFailure(FailureKind.INVALID, f"this node has no group {group}")
-        if gateway is None and (samples := self.samples_of(group)) is not None:
-            samples.add([Query(0, MACHINE, 1, body)], request.client)
+        if gateway is None and (observer := self.observer_of(group)) is not None:
+            observer.on_calls([Query(0, MACHINE, 1, body)], request.client)
         if level is not None:
             query = Query(level.promise, MACHINE, 1, body, level.bound or 0, request.seen)
             return await run_adapted(
@@ -403,9 +403,9 @@ class Dispatcher:
 
     # -- admitted calls of this node's replicas
 
-    def samples_of(self, group: GroupId) -> CallSamples | None:
+    def observer_of(self, group: GroupId) -> CallObserver | None:
         """Return the record of a group's calls, or None if this node has no replica."""
-        return self.node.replica(group).call_samples if self.node.serves(group) else None
+        return self.node.replica(group).call_observer if self.node.serves(group) else None
 
     def submit(self, group: GroupId, command: Command, done: Callable[[Result], None]) -> None:
         """Submit a command before returning, unless some member could not apply it. `done` gets the result."""

@@ -6,9 +6,9 @@ from operator import itemgetter
 
 from raftlog.core.deployment import Deployment
 from raftlog.core.ids import Index
-from raftlog.machine.call_history import eras_of, removed_paths
 from raftlog.machine.call_layout import Part, compare, why_misread
 from raftlog.machine.event import Emitted
+from raftlog.machine.releases.call_history import eras_of, removed_paths
 
 type _Era = tuple[Index, list[tuple[Part, str]]]
 """The first index of an era, and each class that has emitted events in that era with its reason from `compare`."""

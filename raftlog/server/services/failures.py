@@ -17,12 +17,12 @@ from raftlog.machine.call_errors import (
     InvalidArgument,
     MachineFault,
 )
-from raftlog.machine.directory import NoSuchMachine
-from raftlog.machine.rollback import UNEXPLAINED_FAULT, rolls_back
-from raftlog.machine.serialization import USER_ERRORS
+from raftlog.machine.routing.directory import NoSuchMachine
+from raftlog.machine.routing.sharding import partial_command_reason
 from raftlog.machine.shard_key import NotShardable
-from raftlog.machine.sharding import partial_command_reason
-from raftlog.server.internal_errors import INTERNAL_ERROR
+from raftlog.machine.tracking.rollback import UNEXPLAINED_FAULT, rolls_back
+from raftlog.machine.values.serialization import USER_ERRORS
+from raftlog.server.runtime.internal_errors import INTERNAL_ERROR
 from raftlog.server.services.routing import MachineNotReady, UnclearMachine
 from raftlog.util.picklable_error import Portable
 from raftlog.util.text import describe_error

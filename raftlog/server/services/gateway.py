@@ -21,7 +21,7 @@ from raftlog.core.entry import OWN_NODE, AuthenticatedCommand, Command
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.machine.call_errors import NOT_IN_FORCE
 from raftlog.machine.result import Kind, Refusal, Result, refusal
-from raftlog.machine.split_routing import is_rejected_by_split
+from raftlog.machine.routing.split_routing import is_rejected_by_split
 from raftlog.node import Node
 from raftlog.server.services.client_stream import ClientStream
 from raftlog.server.services.dispatcher import Dispatcher, Response

@@ -12,9 +12,9 @@ import msgspec
 from msgspec import Raw
 
 from raftlog.core.ids import GroupId
-from raftlog.machine.call_history import signature_in_force
 from raftlog.machine.call_layout import Form, Layout
 from raftlog.machine.method import Call
+from raftlog.machine.releases.call_history import signature_in_force
 from raftlog.node import Node
 from raftlog.server.services.failures import CallFailure, FailureKind
 from raftlog.server.services.routing import RunningMachine
@@ -57,7 +57,7 @@ def reject_unless_in_force(
     """
     for group in _groups(machine):
         if node.stands_by(group):
-            signature = signature_in_force(node.replica(group).deployer.deployment, name)
+            signature = signature_in_force(node.replica(group).state.keeper.deployment, name)
             if signature is not None and (own is None or signature != own.signature_hash):
                 raise CallFailure(
                     FailureKind.UNAVAILABLE,

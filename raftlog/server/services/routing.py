@@ -6,12 +6,12 @@ from typing import Any, NamedTuple, TypeAlias
 
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.topology import GroupName, Topology, shard_name
-from raftlog.machine.directory import NoSuchMachine, StableName, sole_match
 from raftlog.machine.event import Position
 from raftlog.machine.method import Method
+from raftlog.machine.routing.directory import NoSuchMachine, StableName, sole_match
+from raftlog.machine.routing.sharding import NoShardKey, call_in, fits_any_shard, shard_of, why_wrong_shard
+from raftlog.machine.routing.split_routing import serving_group
 from raftlog.machine.shard_key import NotShardable
-from raftlog.machine.sharding import NoShardKey, call_in, fits_any_shard, shard_of, why_wrong_shard
-from raftlog.machine.split_routing import serving_group
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, public_methods
 from raftlog.node import Node

@@ -17,15 +17,15 @@ from raftlog.core.group_list import MAX_SHARDS
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.topology import machine_name_in
 from raftlog.machine.call_errors import CallError
-from raftlog.machine.directory import NoSuchMachine, ServedMachine
 from raftlog.machine.event import BEGINNING, Emitted, Position
 from raftlog.machine.result import Refusal
+from raftlog.machine.routing.directory import NoSuchMachine, ServedMachine
+from raftlog.machine.routing.split_risks import EVENT_ORDER
 from raftlog.machine.shard_key import has_shard_tag
-from raftlog.machine.split_risks import EVENT_ORDER
 from raftlog.node import Node
 from raftlog.node.applying.event_stream import EventFilter, EventsGone, EventWait
-from raftlog.node.conditions import Condition, Notice
-from raftlog.node.watch_memory import Outbox, Share
+from raftlog.node.applying.watch_memory import Outbox, Share
+from raftlog.node.reporting.conditions import Condition, Notice
 from raftlog.server.access import Permit
 from raftlog.server.services.dispatcher import Forwarder
 from raftlog.server.services.event_check import EventCheck
@@ -150,7 +150,8 @@ class EventService:
                 return
             start = await self._check_group(request, has_room)
             if not start.refusal and self._node.serves(start.group) and not has_shard_tag(request.prefix):
-                self._node.replica(start.group).call_samples.add_feature(EVENT_ORDER, client)
+                if (observer := self._node.replica(start.group).call_observer) is not None:
+                    observer.on_feature(EVENT_ORDER, client)
             if start.refusal == _STANDBY and has_room and self._gateway and self._node.leader(start.group):
                 await _relay(stream, self._gateway, start.group)
             else:

@@ -12,10 +12,16 @@ import msgspec
 from google.protobuf.message import DecodeError
 
 from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.machine.as_json.json_calls import (
+    error_fields,
+    read_arguments,
+    read_words,
+    result_form,
+    signature_of,
+)
 from raftlog.machine.builtin.idempotency import FIRST_KEY_ID
 from raftlog.machine.call_errors import ArgumentsRefused, call_error
 from raftlog.machine.calls import is_query, method_named
-from raftlog.machine.json_calls import error_fields, read_arguments, read_words, result_form, signature_of
 from raftlog.machine.method import Method
 from raftlog.machine.result import Kind, Result, result_too_large
 from raftlog.machine.state_machine import StateMachine

@@ -22,7 +22,7 @@ from raftlog.storage.segments.format import FORMAT, segment_name, segment_sequen
 from raftlog.storage.segments.segment import read_header, remove_unfinished, segment_sequences
 from raftlog.util.clock import Clock
 from raftlog.util.failpoints import INERT, Failpoints
-from raftlog.util.stray_files import list_folder
+from raftlog.util.files.stray_files import list_folder
 
 FILE = IDENTITY
 RESTORING = "restoring"

@@ -108,7 +108,7 @@ class ClientFrame(msgspec.Struct, frozen=True, kw_only=True):
     probe: bytes = b""
     """An encoded `Probe`, in a frame without calls."""
     signatures: bytes = b""
-    """The signatures of the methods that the frame calls (`raftlog.machine.call_signatures`)."""
+    """The signatures of the methods that the frame calls (`raftlog.machine.releases.call_signatures`)."""
 
 
 class NodeFrame(msgspec.Struct, frozen=True, kw_only=True):

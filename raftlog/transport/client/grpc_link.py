@@ -28,8 +28,8 @@ from raftlog.transport.limits import TransportLimits
 from raftlog.transport.tls import TlsFiles
 from raftlog.transport.tls_reload import OutgoingTls, outgoing_tls
 from raftlog.util.clock import grpc_timeout
-from raftlog.util.fork_safety import check_grpc
 from raftlog.util.picklable_error import Portable
+from raftlog.util.process.fork_safety import check_grpc
 
 SERVICE = "/raftlog.pb.Log/"
 STREAM = SERVICE + Purpose.CALLS.value

@@ -17,7 +17,7 @@ from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.transport.client.link import Link, LinkBroken, LinkDenied, LinkFull, Purpose
 from raftlog.transport.client.relay import LinkRequest, MessageKind, MessageStream
 from raftlog.transport.tls import BadTlsFiles, TlsFiles
-from raftlog.util.process_limits import descriptor_bound
+from raftlog.util.process.process_limits import descriptor_bound
 
 _MAX_REQUEST_BYTES = 1 << 16
 """The max size of an encoded `LinkRequest`."""

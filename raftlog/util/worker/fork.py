@@ -17,7 +17,7 @@ from functools import partial
 from itertools import chain
 from typing import Any, BinaryIO, Self, TypeVar, cast
 
-from raftlog.util.fork_safety import fork_without_clients
+from raftlog.util.process.fork_safety import fork_without_clients
 from raftlog.util.worker.process import WorkerEnded, read_frame, write_frame
 
 T = TypeVar("T")

@@ -19,7 +19,7 @@ import msgspec
 
 from raftlog.util.first_run import redirect_breakpoints
 from raftlog.util.picklable_error import Portable
-from raftlog.util.process_limits import enlarge_main_stack
+from raftlog.util.process.process_limits import enlarge_main_stack
 from raftlog.util.worker.machine_import import refuse_if_importing
 
 T = TypeVar("T")

@@ -41,9 +41,15 @@ from statemachines.sql.dbapi.transaction import (
 from statemachines.sql.dump import dump
 from statemachines.sql.errors import Locked
 from statemachines.sql.machine import Sql
-from statemachines.sql.transaction_steps import CHANGE_VERBS, OFF, Step, StepAnswer, parse_foreign_keys
+from statemachines.sql.transactions.transaction_steps import (
+    CHANGE_VERBS,
+    OFF,
+    Step,
+    StepAnswer,
+    parse_foreign_keys,
+)
+from statemachines.sql.transactions.write_admission import LEVEL_PROBE
 from statemachines.sql.values import Value
-from statemachines.sql.write_admission import LEVEL_PROBE
 
 LEGACY_TRANSACTION_CONTROL = -1
 """The default of `Connection.autocommit`: `isolation_level` decides when a transaction begins."""

@@ -12,7 +12,7 @@ from typing import Any, Protocol, Self
 import msgspec
 
 from statemachines.sql.dbapi.parameters import Parameters, encode_parameters, plain_text
-from statemachines.sql.transaction_steps import Step, StepAnswer
+from statemachines.sql.transactions.transaction_steps import Step, StepAnswer
 from statemachines.sql.values import Blob, Value
 
 Convert = Callable[[Any], Any]

@@ -5,7 +5,7 @@ from typing import NoReturn
 
 from raftlog import CallError, CallFailed, CallForbidden, MachineFault
 from statemachines.sql.errors import HEADER_PRAGMA_REJECTED, LOCKED, Locked
-from statemachines.sql.transaction_steps import Failure
+from statemachines.sql.transactions.transaction_steps import Failure
 
 
 class Conflict(sqlite3.OperationalError):

@@ -15,8 +15,8 @@ from raftlog import CallError, CallForbidden, Level
 from raftlog.extend import BlockingCalls
 from statemachines.sql.errors import LOCKED, NotLeading
 from statemachines.sql.machine import Sql
-from statemachines.sql.transaction_steps import StepOptions, Transaction
-from statemachines.sql.write_lock import LEASE_SECONDS
+from statemachines.sql.transactions.transaction_steps import StepOptions, Transaction
+from statemachines.sql.transactions.write_lock import LEASE_SECONDS
 
 T = TypeVar("T")
 

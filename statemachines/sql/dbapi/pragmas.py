@@ -10,7 +10,7 @@ from typing import cast
 
 from raftlog import Database
 from raftlog.extend import SqlScript
-from statemachines.sql.transaction_steps import StepAnswer
+from statemachines.sql.transactions.transaction_steps import StepAnswer
 from statemachines.sql.values import Value
 
 FLAGS = (*Database.TRANSACTION_PRAGMAS, "case_sensitive_like", "defer_foreign_keys")

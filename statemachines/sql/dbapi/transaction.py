@@ -21,7 +21,7 @@ from statemachines.sql.dbapi.errors import Conflict, raise_failure, to_operation
 from statemachines.sql.dbapi.locking import ClientLock
 from statemachines.sql.errors import Outdated, SqlError, StepsNeeded, Writes
 from statemachines.sql.machine import Sql
-from statemachines.sql.transaction_steps import (
+from statemachines.sql.transactions.transaction_steps import (
     CHANGE_VERBS,
     Savepoint,
     Savepoints,

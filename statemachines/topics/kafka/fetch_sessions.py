@@ -5,11 +5,11 @@ from collections import OrderedDict
 
 import msgspec
 
-from statemachines.topics.batch import batches
 from statemachines.topics.errors import Code
 from statemachines.topics.kafka.notifier import ChangeNotifier
 from statemachines.topics.kafka.schema import Message
 from statemachines.topics.messages import Part, Read
+from statemachines.topics.partitions.batch import batches
 from statemachines.topics.transactions import TopicPartition
 
 MAX_PARTITIONS = 100_000

@@ -8,9 +8,7 @@ from typing import Any
 import msgspec
 
 from raftlog import CallError
-from statemachines.topics.batch import HEADER_BYTES, Batch
 from statemachines.topics.check_reporter import CheckReporter
-from statemachines.topics.compression import Unreadable, decompress
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.instructions import HOME
 from statemachines.topics.kafka.clock import loop_time, seconds_until
@@ -21,7 +19,9 @@ from statemachines.topics.kafka.routing import Log, Routing
 from statemachines.topics.kafka.schema import Message
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Part, Read
-from statemachines.topics.records import all_have_keys, prepare_batch
+from statemachines.topics.partitions.batch import HEADER_BYTES, Batch
+from statemachines.topics.partitions.compression import Unreadable, decompress
+from statemachines.topics.partitions.records import all_have_keys, prepare_batch
 from statemachines.topics.settings import MAX_BATCH_BYTES
 from statemachines.topics.spread.admission import Admission
 from statemachines.topics.spread.locator import class_of

@@ -11,9 +11,9 @@ from collections.abc import Iterator, Sequence
 from struct import unpack_from
 from typing import NamedTuple
 
-from statemachines.topics.batch import HEADER_BYTES, Batch, with_records
-from statemachines.topics.compression import Unreadable, decompress
-from statemachines.topics.records import Malformed, encode_varint, read_varint, records
+from statemachines.topics.partitions.batch import HEADER_BYTES, Batch, with_records
+from statemachines.topics.partitions.compression import Unreadable, decompress
+from statemachines.topics.partitions.records import Malformed, encode_varint, read_varint, records
 
 RECORD_OVERHEAD = 32
 """An upper bound for the overhead of a record in bytes, apart from its key, value and headers."""

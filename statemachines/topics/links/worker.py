@@ -14,8 +14,6 @@ from typing import Any, ParamSpec, TypeVar
 import msgspec
 
 from raftlog import LeadershipLost, Method, OwnNode
-from statemachines.topics.batch import HEADER_BYTES
-from statemachines.topics.isolation import committed_batches
 from statemachines.topics.link_state import Advance, Link, LinkState, LinkStatus
 from statemachines.topics.links.messages import (
     Message,
@@ -26,6 +24,8 @@ from statemachines.topics.links.messages import (
 )
 from statemachines.topics.machine import Topics
 from statemachines.topics.messages import Part, Read
+from statemachines.topics.partitions.batch import HEADER_BYTES
+from statemachines.topics.partitions.isolation import committed_batches
 from statemachines.topics.settings import OLD_MAX_BATCH_BYTES
 
 P = ParamSpec("P")

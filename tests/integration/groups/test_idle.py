@@ -123,7 +123,7 @@ async def test_idle_leader_that_is_cut_off_has_no_lease_once_another_leads(
     await use_lease(world, 1)
     await asyncio.sleep(delay)
     old = leader_in(world, 1)
-    raft = node_of(old)._replicas[1].raft
+    raft = node_of(old).replicas[1].raft
     leading = raft.role
     world.network.isolate(old.name, [host.name for host in world.hosts if host is not old])
     await until(lambda: leader_in(world, 1) not in (old, None), timeout=3)
@@ -137,7 +137,7 @@ async def test_responses_of_an_earlier_term_extend_no_lease(world: SimulatedClus
     """Rounds are counted anew in each term, so a late response can name a round of the present term."""
     await use_lease(world, 0)
     leader = leader_of(world)
-    raft, others = node_of(leader)._replicas[0].raft, [host for host in world.hosts if host is not leader]
+    raft, others = node_of(leader).replicas[0].raft, [host for host in world.hosts if host is not leader]
     world.network.isolate(leader.name, [host.name for host in others])
     leading, term = raft.role, raft.state.term
     async with asyncio.timeout(5):

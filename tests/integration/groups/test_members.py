@@ -204,7 +204,7 @@ async def test_leader_that_lags_in_group_0_undoes_no_change(world: SimulatedClus
     stale = next(host for host in world.founders if host not in (leader_of(world), leader_in(world, 1)))
 
     for host in world.founders:
-        context = host.node._replicas[0].context
+        context = host.node.replicas[0].context
         context.send = lambda frame, to, send=context.send: to == stale.id or send(frame, to)
     await join(world, new, promote_when_ready=False)
     await until(lambda: new.id in stale.node.status(1).membership.learners)

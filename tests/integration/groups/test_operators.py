@@ -6,8 +6,8 @@ import pytest
 
 from raftlog.admin.members import CannotJoin, ChangeUnknown, Members, commands
 from raftlog.admin.members import join as ask_to_join
+from raftlog.admin.reports.status import cluster_problem, cluster_warnings, machine_values
 from raftlog.admin.state_comparison import ComparisonResult, compare
-from raftlog.admin.status import cluster_problem, cluster_warnings, machine_values
 from raftlog.core.membership import Member
 from raftlog.core.membership_change import Remove
 from raftlog.core.versions import LEVEL, Versions
@@ -108,7 +108,7 @@ async def test_terms_leaders_and_states_are_those_of_each_machine(world: Simulat
     assert (notes["name"], notes["leader"], notes["preferred"]) == ("notes", other.name, preferred.name)
 
     await until(lambda: leader_in(world, 1) is preferred)
-    other.node._replicas[1].applier.machine.lines.append("flipped")
+    other.node.replicas[1].applier.machine.lines.append("flipped")
     assert (await compare(members, timeout=30, group=2)).differences == ()
     assert [each.node for each in (await compare(members, timeout=30, group=1)).differences] == [other.id]
 

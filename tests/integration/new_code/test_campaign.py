@@ -22,8 +22,8 @@ import pytest
 from raftlog import CallFailed, CallUnknown, Client, MachineFault, shard_of_key
 from raftlog.admin import Operator, StatusReply
 from raftlog.admin.local_cluster import LocalCluster
-from raftlog.admin.redundancy import Redundancy
-from raftlog.admin.status import NodeStatuses, cluster_warnings
+from raftlog.admin.reports.redundancy import Redundancy
+from raftlog.admin.reports.status import NodeStatuses, cluster_warnings
 from raftlog.client.cluster_file import ClusterFailed
 from tests.integration.new_code.bank import SPEC, Version
 from tests.integration.processes.kv_processes import seeded_random

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.util.fsync import sync_contents, sync_file
+from raftlog.util.files.fsync import sync_contents, sync_file
 from tests.support import ROOT
 from tests.support.processes import run_program
 

@@ -8,8 +8,9 @@ from raftlog.core.membership import Member, Membership
 from raftlog.core.placement import PlacementChange
 from raftlog.core.split import running_split
 from raftlog.core.versions import LEVEL
-from raftlog.machine.naming import spec_of_class
+from raftlog.machine.routing.naming import spec_of_class
 from raftlog.server import Server
+from raftlog.shards.extension import Shards
 from raftlog.transport.tls import TlsFiles
 from tests.raftlog.server.access.support import write_list
 from tests.support.polling import until
@@ -51,7 +52,9 @@ async def at_leader(servers, request, *arguments, **keywords):
         for server in servers:
             if server.node.replica(0).raft.leads:
                 with suppress(CallError):
-                    return await getattr(server.node.placer, request)(*arguments, **keywords)
+                    return await getattr(server.node.extension(Shards).placer, request)(
+                        *arguments, **keywords
+                    )
         return None
 
     await until(attempt, 60, interval=0.05)
@@ -83,7 +86,7 @@ async def split(servers, name, shards):
         for server in servers:
             if server.node.replica(0).raft.leads:
                 with suppress(CallError):
-                    return await server.node.splits.begin(name, shards, replicas=1)
+                    return await server.node.extension(Shards).splits.begin(name, shards, replicas=1)
         return None
 
     def has_finished(listed):

@@ -6,7 +6,7 @@ import ssl
 import pytest
 
 from raftlog import shard_of_key
-from raftlog.machine.naming import spec_of_class
+from raftlog.machine.routing.naming import spec_of_class
 from raftlog.pb import client_pb2 as pb
 from raftlog.transport.client.grpc_link import GrpcDialer
 from raftlog.transport.tls import TlsFiles

@@ -10,7 +10,7 @@ from raftlog.admin.machines import attach_groups, list_machines, remove_machine
 from raftlog.admin.members import ChangeNotDone
 from raftlog.admin.members.joining import _check_further_machines
 from raftlog.machine.builtin.groups import MachineNotChanged
-from raftlog.machine.naming import spec_of_class
+from raftlog.machine.routing.naming import spec_of_class
 from raftlog.server.machine_loader import load_listed_machine
 from statemachines.counter import Counter
 from statemachines.kv import KeyValue

@@ -5,13 +5,13 @@ import asyncio
 import pytest
 
 from raftlog.admin import Unreachable
-from raftlog.admin.backup.format import BackupRefused
-from raftlog.admin.backup.online import BackupOptions, CannotBackUp
-from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.members import commands
 from raftlog.past.levels import RELEASE_0_3
+from raftlog.recovery.backup.format import BackupRefused
+from raftlog.recovery.backup.online import BackupOptions, CannotBackUp
+from raftlog.recovery.backup.reader import check_backup
 from statemachines.kv import KeyValue
-from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
+from tests.raftlog.recovery.backup.sim_nodes import SimNodes, back_up_to
 from tests.support.cluster import cluster_test
 from tests.support.placement import (
     add_placed,
@@ -46,7 +46,7 @@ async def test_backup_follows_a_replica_that_moves_during_the_download(world, tm
     assert backup.groups[1].node != source.name
     assert check_backup(tmp_path / "b").groups[1].last.index >= acknowledged
 
-    monkeypatch.setattr("raftlog.admin.backup.reader.LEVEL", RELEASE_0_3 - 1)
+    monkeypatch.setattr("raftlog.recovery.backup.reader.LEVEL", RELEASE_0_3 - 1)
     with pytest.raises(BackupRefused, match="is of a later release"):
         check_backup(tmp_path / "b")
 

@@ -7,8 +7,9 @@ from msgspec.structs import replace
 from raftlog import command
 from raftlog.core.placement import PlacementChange
 from raftlog.machine.code.sources import code_of, sources_of
-from raftlog.machine.naming import spec_of_class
 from raftlog.machine.result import Kind, refusal
+from raftlog.machine.routing.naming import spec_of_class
+from raftlog.shards.extension import Shards
 from tests.support.cluster import SMALL, additions, cluster_test, current_leader, leader_of, submit
 from tests.support.placement import (
     add_placed,
@@ -70,7 +71,7 @@ async def test_the_replicas_of_the_idle_leader_of_group_0_are_repaired_if_its_di
 @cluster_test()
 async def test_an_operator_request_keeps_the_reports_of_the_first_round(world):
     await add_placed(world, "t", Tally, replicas=2)
-    placer = leader_of(world).node.placer
+    placer = leader_of(world).node.extension(Shards).placer
     placer._status = None  # as while a new leader's first round reads the group list
     collecting = asyncio.create_task(placer._collect_reports())
     await asyncio.sleep(0)
@@ -85,7 +86,9 @@ async def test_concurrent_operator_requests_wait_for_a_late_report(world, monkey
     asked, late = (host.node for host in world.hosts if host is not leader_of(world))
     with monkeypatch.context() as patch:
         patch.setattr(late, "send", lambda frame, peer: None)
-        requests = asyncio.gather(*(asked.placer.change(PlacementChange(dry_run=True)) for _ in range(10)))
+        requests = asyncio.gather(
+            *(asked.extension(Shards).placer.change(PlacementChange(dry_run=True)) for _ in range(10))
+        )
         await asyncio.sleep(asked.replica(0).raft.state.settings.election_timeout / 1e6)
     assert {node.health for status in await requests for node in status.nodes} == {"up"}
 
@@ -93,7 +96,7 @@ async def test_concurrent_operator_requests_wait_for_a_late_report(world, monkey
 @cluster_test()
 async def test_new_shards_are_spread_although_a_concurrent_request_collects_reports(world, monkeypatch):
     await add_placed(world, "t", Tally)
-    placer = next(host for host in world.hosts if host is not leader_of(world)).node.placer
+    placer = next(host for host in world.hosts if host is not leader_of(world)).node.extension(Shards).placer
     initial_memberships, collecting = placer._machines.initial_memberships, []
 
     async def meet_second_request(machines):
@@ -122,7 +125,7 @@ async def test_no_replica_is_balanced_onto_a_node_that_has_begun_to_miss_polls(w
     target.disk.hold("sync")
     try:
         await submit(leader_of(world).node, additions()).wait()
-        await until(lambda: leader_of(world).node.placer._silence[target.id] > timeout)
+        await until(lambda: leader_of(world).node.extension(Shards).placer._silence[target.id] > timeout)
         await change_placement(world, paused=False)
         await asyncio.sleep(3)
         assert not any(target.id in placement.wanted for placement in group_list(world).placements.values())

@@ -7,10 +7,11 @@ import pytest
 from raftlog.admin.machines import list_machines
 from raftlog.admin.members import ChangeNotDone, commands
 from raftlog.admin.members.placement import wait_for_placement
-from raftlog.admin.status import cluster_problem, cluster_warnings, machine_values
+from raftlog.admin.reports.status import cluster_problem, cluster_warnings, machine_values
 from raftlog.core.membership import Member
 from raftlog.core.membership_change import AddLearner
 from raftlog.machine.builtin.groups import MachineNotChanged
+from raftlog.shards.extension import Shards
 from tests.support.cluster import cluster_test, follower_of, leader_of, wait_for_leader
 from tests.support.placement import (
     add_placed,
@@ -185,7 +186,7 @@ async def test_a_member_can_be_removed_during_an_election(world):
 async def test_an_idle_cluster_is_polled_rarely_and_a_failure_still_shows_soon(world):
     await add_placed(world, "t", Tally, shards=4)
     await wait_until_balanced(world)
-    placer, rounds = leader_of(world).node.placer, {}
+    placer, rounds = leader_of(world).node.extension(Shards).placer, {}
     for _ in range(100):
         rounds[id(placer.status)] = placer.status
         await asyncio.sleep(0.2)

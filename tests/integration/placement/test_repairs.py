@@ -11,6 +11,7 @@ from raftlog.admin.members import ChangeUnknown
 from raftlog.admin.members.placement import wait_for_placement
 from raftlog.core.membership_change import Describe
 from raftlog.core.state.fence_transitions import fence_state
+from raftlog.shards.extension import Shards
 from raftlog.util.failpoints import Failpoints
 from tests.support.cluster import additions, as_member, cluster_test, leader_of, submit
 from tests.support.placement import (
@@ -166,7 +167,7 @@ async def test_a_leader_gives_its_vote_to_no_node_that_the_other_voters_cannot_r
     world.network.isolate(target.name, [host.name for host in others])
     await asyncio.sleep(15)
     leader.node._followers[group]._successor = lambda: None  # as if the leaving node had won an election
-    placer, listed = leader_of(world).node.placer, group_list(world)
+    placer, listed = leader_of(world).node.extension(Shards).placer, group_list(world)
     wanted = [host.id for host in (*others, target)]
     await placer._commit(
         listed, listed.policy, {group: listed.placement_of(group).moved_to(wanted, listed.changes + 1)}
@@ -189,4 +190,6 @@ async def test_the_status_counts_the_nodes_that_really_lead(world):
     await first.node.request(0, lambda raft, now: raft.propose_membership([change], now))
     await until(lambda: all(group_leader(world, group) is first for group in groups), 30, interval=0.2)
     await asyncio.sleep(3)
-    assert {node.id: node.leaders for node in first.node.placer.status.nodes if node.leaders} == {first.id: 6}
+    assert {
+        node.id: node.leaders for node in first.node.extension(Shards).placer.status.nodes if node.leaders
+    } == {first.id: 6}

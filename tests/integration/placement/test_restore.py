@@ -8,10 +8,11 @@ from msgspec.structs import replace
 from raftlog.admin import StatusReply
 from raftlog.admin.bootstrap import CannotInitialise, plan_bootstrap, plan_initial_cluster
 from raftlog.core.membership_change import AddLearner
+from raftlog.shards.extension import Shards
 from raftlog.storage import StorageRefused
 from raftlog.storage.directory.restored import Share
 from raftlog.util.failpoints import FailpointCrash
-from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to, restored
+from tests.raftlog.recovery.backup.sim_nodes import SimNodes, back_up_to, restored
 from tests.support.cluster import as_member, run_cluster, wait_for_leader
 from tests.support.placement import (
     add_placed,
@@ -116,7 +117,7 @@ async def test_a_new_node_can_lead_right_after_the_restore(backup):
         lambda: new.id in leader.node.status().membership.voters and not leader.node.status().membership.joint
     )
     await leader.node.transfer(0, new.id)
-    await until(lambda: new.node.placer.status, 20, interval=0.1)
+    await until(lambda: new.node.extension(Shards).placer.status, 20, interval=0.1)
     await world.stop()
 
 

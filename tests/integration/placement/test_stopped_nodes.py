@@ -7,8 +7,9 @@ from itertools import groupby
 import pytest
 
 from raftlog import check_upgrade
+from raftlog.shards.extension import Shards
 from raftlog.testing.loop import run
-from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to, restored
+from tests.raftlog.recovery.backup.sim_nodes import SimNodes, back_up_to, restored
 from tests.support.cluster import run_cluster
 from tests.support.placement import add_placed, hosts_of, increment, wait_until_balanced
 from tests.support.processes import raftlog, succeed
@@ -40,7 +41,7 @@ def folder(tmp_path_factory):
                 await increment(world, group)
 
         async def move_to(host):
-            listed, placer = await first.node.machines.changeable_list(), first.node.placer
+            listed, placer = await first.node.machines.changeable_list(), first.node.extension(Shards).placer
             moved = listed.placement_of(SINGLE).moved_to([host.id], listed.changes + 1)
             await placer._commit(listed, listed.policy, {SINGLE: moved})
             await wait_until_balanced(world)
@@ -70,7 +71,7 @@ def in_folder(folder, monkeypatch):
     async def no_member_runs(survivors, tls):
         """The simulated addresses must not be dialed."""
 
-    monkeypatch.setattr("raftlog.cli.commands.salvage._require_members_stopped", no_member_runs)
+    monkeypatch.setattr("raftlog.recovery.commands.salvage._require_members_stopped", no_member_runs)
     monkeypatch.syspath_prepend(folder)  # commands change the path, and this restores it
     monkeypatch.chdir(folder)
 

@@ -11,7 +11,7 @@ import pytest
 
 from raftlog import Archive, BlockingClient, Client, LocalCluster
 from raftlog.archive import ArchiveError
-from raftlog.util import hash_seed
+from raftlog.util.process import hash_seed
 from tests.integration.processes.rota import Rota
 from tests.support import ROOT
 from tests.support.polling import wait_until

@@ -14,9 +14,9 @@ import pytest
 
 from raftlog import Archive, BlockingClient, Machine, command, query
 from raftlog.admin import Operator
-from raftlog.admin.backup.reader import BackupReader
-from raftlog.archive.files.encryption import new_key
 from raftlog.machine.applying.applier import Applier
+from raftlog.recovery.archive.files.encryption import new_key
+from raftlog.recovery.backup.reader import BackupReader
 from tests.support.polling import wait_until
 from tests.support.processes import (
     TIMEOUT,

@@ -10,10 +10,10 @@ import sys
 import pytest
 
 from raftlog import Client
-from raftlog.admin.backup.offline_node import read_offline_node
-from raftlog.admin.backup.salvage import CannotSalvage, salvage
 from raftlog.admin.local_cluster import ClusterFailed, LocalCluster
-from raftlog.server.build_info import surroundings
+from raftlog.recovery.backup.offline_node import read_offline_node
+from raftlog.recovery.backup.salvage import CannotSalvage, salvage
+from raftlog.server.runtime.build_info import surroundings
 from raftlog.storage import LocalDisk
 from raftlog.util.clock import SystemClock
 

@@ -13,7 +13,7 @@ import pytest
 
 from raftlog import Client, Ok
 from raftlog.admin.local_cluster import LocalCluster
-from raftlog.util.process_limits import raise_file_limit
+from raftlog.util.process.process_limits import raise_file_limit
 from statemachines.kv import KeyValue
 from statemachines.kv.watch import Watch
 from tests.support.polling import until

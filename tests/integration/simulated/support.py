@@ -23,7 +23,7 @@ TTL = 5
 
 def session_table(host: Host) -> Sessions:
     """The session table of a node."""
-    return node_of(host)._replicas[META_GROUP].applier.sessions
+    return node_of(host).replicas[META_GROUP].applier.sessions
 
 
 def session_call(body: bytes) -> Command:

@@ -9,9 +9,9 @@ from raftlog.admin import state_comparison
 from raftlog.admin.members import Members
 from raftlog.admin.state_comparison import ComparisonResult, compare
 from raftlog.core.ids import META_GROUP
-from raftlog.node.conditions import Condition, Notice
 from raftlog.node.hash_seeds import AWAITS_RESTART, HashSeeds
-from raftlog.node.state_comparison import StateDigests
+from raftlog.node.reporting.conditions import Condition, Notice
+from raftlog.node.state.state_comparison import StateDigests
 from tests.support.cluster import (
     Host,
     SimulatedCluster,
@@ -50,7 +50,7 @@ async def flip(world: SimulatedCluster, *hosts: Host) -> None:
 
 
 def slow_digests(host: Host, seconds: float) -> None:
-    digests = node_of(host)._replicas[META_GROUP].state_digests
+    digests = node_of(host).replicas[META_GROUP].state_digests
 
     async def late(compute) -> bytes:
         found = await StateDigests._in_thread(digests, compute)
@@ -61,7 +61,7 @@ def slow_digests(host: Host, seconds: float) -> None:
 
 
 def slow_restores(host: Host, seconds: float) -> None:
-    offload = node_of(host)._replicas[META_GROUP].context.offload
+    offload = node_of(host).replicas[META_GROUP].context.offload
     feed = offload.feed
 
     async def late(pieces, take):
@@ -169,7 +169,7 @@ async def test_a_state_that_is_replaced_during_its_digest_is_asked_again(
     await wait_for_equal_states(world)
     follower = follower_of(world)
     slow_digests(follower, 1.0)
-    digests = node_of(follower)._replicas[META_GROUP].state_digests
+    digests = node_of(follower).replicas[META_GROUP].state_digests
     comparing = asyncio.create_task(compared(world))
     await until(lambda: digests._digested is not None)
     digests._digested = type(machine_of(follower))()

@@ -51,6 +51,6 @@ async def test_a_leader_that_serves_reads_without_a_pause_notices_a_corrected_cl
     await asyncio.sleep(1)
     world.clock.skew_wall(DAY)
     for _ in range(120):
-        node_of(leader)._replicas[META_GROUP].reads.read(Level.LINEARIZABLE, lambda _: None)
+        node_of(leader).replicas[META_GROUP].reads.read(Level.LINEARIZABLE, lambda _: None)
         await asyncio.sleep(0.05)
     assert lag_of_log_time(world) == 0

@@ -15,7 +15,7 @@ from tests.support.cluster import Host, SimulatedCluster, cluster_test, node_of,
 
 def log_time(host: Host) -> Micros:
     """The time of the last entry that a node has applied."""
-    return node_of(host)._replicas[META_GROUP].applier.log_time
+    return node_of(host).replicas[META_GROUP].applier.log_time
 
 
 def last_indexes(world: SimulatedCluster) -> set[int]:
@@ -83,7 +83,7 @@ async def test_c6_an_isolated_leader_ends_no_session(world: SimulatedCluster) ->
     await asyncio.sleep(TTL - 0.3)
     others = [host for host in world.hosts if host is not old]
     world.network.partition([old.name], [host.name for host in others])
-    replica = node_of(old)._replicas[META_GROUP]
+    replica = node_of(old).replicas[META_GROUP]
     replica.proposals.submit([session_call(encode_call(Sessions.expire))], lambda results: None)
     node_of(old).schedule_full_run()
     new = await wait_for_leader(world, among=others)

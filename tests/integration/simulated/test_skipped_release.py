@@ -1,8 +1,8 @@
 """A rolling upgrade cannot skip a release, and every view of the cluster says so."""
 
-from raftlog.admin.group_view import group_views
-from raftlog.admin.redundancy import Redundancy
-from raftlog.admin.status import cluster_statuses, waiting_versions
+from raftlog.admin.reports.group_view import group_views
+from raftlog.admin.reports.redundancy import Redundancy
+from raftlog.admin.reports.status import cluster_statuses, waiting_versions
 from raftlog.core.versions import LEVEL, OLDEST_LEVEL, UPGRADE_ALL
 from tests.support.cluster import TIMEOUT, SimulatedCluster, add, cluster_test, leader_of, node_of
 from tests.support.polling import until

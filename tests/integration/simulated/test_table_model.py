@@ -18,6 +18,7 @@ from raftlog.core.raft import Raft
 from raftlog.machine.atomic.store import store_of
 from raftlog.machine.event import BEGINNING
 from raftlog.node.snapshots.retention import Retention
+from raftlog.shards.extension import Shards
 from tests.support.healing import FIRST_THREE, HealingCluster, run_healing
 from tests.support.polling import until
 
@@ -151,7 +152,7 @@ class ModelRun:
 
     async def split(self) -> None:
         node = self.world.servers[await self.leader()].node
-        first = (await node.splits.begin("shelves", 2)).first_child
+        first = (await node.extension(Shards).splits.begin("shelves", 2)).first_child
         await self.wait(lambda: not node.machines.listed.is_splitting, "the end of the split")
         assert not node.machines.listed.cancelled_splits
         self.groups = [first, first + 1]

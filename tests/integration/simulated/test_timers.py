@@ -11,10 +11,10 @@ from raftlog.core.ids import META_GROUP
 from raftlog.core.versions import HOLDS_FAILED_TIMERS, LEVEL
 from raftlog.machine.builtin.timer_table import Timers
 from raftlog.machine.state_machine import TIMERS
-from raftlog.node import table_space
 from raftlog.node.calls.scheduled_commands import MAX_TIMERS_PER_ENTRY
-from raftlog.node.conditions import Notice, Problem
+from raftlog.node.reporting.conditions import Notice, Problem
 from raftlog.node.snapshots.retention import Retention
+from raftlog.node.state import table_space
 from tests.raftlog.machine.timer_machines import Alarms, Refused, Ticker
 from tests.support.cluster import (
     SimulatedCluster,
@@ -101,7 +101,7 @@ async def test_commands_of_clients_come_between_timers_that_are_due_together(wor
     [result] = await submit(node_of(leader), [sessionless(encode_call(Alarms.ring, "client"))]).wait()
     assert result.kind is Kind.OK
     assert node_of(leader).measures().groups[0].timers_overdue > 0
-    await until(lambda: not node_of(leader)._replicas[META_GROUP].applier.timers)
+    await until(lambda: not node_of(leader).replicas[META_GROUP].applier.timers)
     rung = machine_of(leader).rung
     assert rung.index("client") <= MAX_TIMERS_PER_ENTRY
     assert [name for name in rung if name != "client"] == [str(n) for n in range(10 * MAX_TIMERS_PER_ENTRY)]

@@ -19,8 +19,8 @@ from raftlog import (
     shard_of_key,
 )
 from raftlog.client.engine import Engine
-from raftlog.machine.naming import spec_of_class
 from raftlog.machine.result import Kind, refusal
+from raftlog.machine.routing.naming import spec_of_class
 from raftlog.machine.state_machine import MACHINE
 from raftlog.node.group_manager import GroupManager
 from raftlog.transport.client.frames import Routing

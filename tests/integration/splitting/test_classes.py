@@ -8,15 +8,15 @@ import pytest
 
 from raftlog import ByKey, Machine, command
 from raftlog.admin.members import ChangeUnknown
-from raftlog.admin.splits import plan_split, run_split, split_machine
 from raftlog.core.group_list import NO_GROUPS
-from raftlog.node.skipped_checks import SkippedChecks
+from raftlog.deploy.old_code.source_store import SourceStore
+from raftlog.deploy.upgrade_check import UpgradeChecks
+from raftlog.node.reporting.skipped_checks import SkippedChecks
 from raftlog.server import ServeOptions
 from raftlog.server.machine_loader import BadMachine
-from raftlog.server.startup_progress import StartupProgress
-from raftlog.server.upgrade_check import UpgradeChecks
+from raftlog.server.startup.startup_progress import StartupProgress
+from raftlog.shards.admin.splits import plan_split, run_split, split_machine
 from raftlog.storage.result_log import GroupRecords, Header
-from raftlog.upgrade.source_store import SourceStore
 from tests.support.cluster import cluster_test, follower_of, run_cluster
 from tests.support.placement import group_list, hosts_of
 from tests.support.polling import until

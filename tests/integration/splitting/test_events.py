@@ -19,8 +19,8 @@ from raftlog import (
 )
 from raftlog.core.placement import PlacementChange
 from raftlog.machine.event import BEGINNING
-from raftlog.machine.naming import spec_of_class
-from raftlog.node.splitting.builder import ChildBuilder
+from raftlog.machine.routing.naming import spec_of_class
+from raftlog.shards.splitting.builder import ChildBuilder
 from statemachines.counter import Counter
 from statemachines.kv import Changed, HistoryLimits, KeyValue
 from statemachines.kv.follower import Follower
@@ -188,7 +188,7 @@ async def test_scans_watches_and_copies_continue_while_the_layout_changes(world)
         await write(world, 1)
         pages += await follower.next_page()
         with patch(
-            "raftlog.node.splitting.follower.SplitFollower._obstacle",
+            "raftlog.shards.splitting.follower.SplitFollower._obstacle",
             lambda _, replica, split: "held" * (replica.group == 2),
         ):
             await begin_split(world, "kv", 4)

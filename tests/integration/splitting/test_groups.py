@@ -11,10 +11,10 @@ from raftlog.core.entry import Command
 from raftlog.core.split import running_split
 from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.machine.calls import encode_call
-from raftlog.machine.naming import spec_of_class
+from raftlog.machine.routing.naming import spec_of_class
 from raftlog.machine.seal import SEALED
 from raftlog.machine.state_machine import MACHINE
-from raftlog.node.splitting import steps
+from raftlog.shards.splitting import steps
 from tests.support.cluster import client_of, cluster_test, leader_of, submit
 from tests.support.placement import (
     add_attached,

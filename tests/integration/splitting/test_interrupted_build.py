@@ -2,7 +2,7 @@
 
 from unittest.mock import patch
 
-from raftlog.node.splitting.builder import ChildBuilder
+from raftlog.shards.splitting.builder import ChildBuilder
 from tests.support.cluster import cluster_test
 from tests.support.placement import add_placed, group_list, split_machine
 from tests.support.splitting import Visits

@@ -8,11 +8,11 @@ from unittest.mock import patch
 import pytest
 
 from raftlog.admin.members.placement import drain
-from raftlog.admin.splits import plan_split
 from raftlog.admin.values import DividedParent
-from raftlog.machine.naming import spec_of_class
-from raftlog.node.splitting.builder import ChildBuilder
-from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
+from raftlog.machine.routing.naming import spec_of_class
+from raftlog.shards.admin.splits import plan_split
+from raftlog.shards.splitting.builder import ChildBuilder
+from tests.raftlog.recovery.backup.sim_nodes import SimNodes, back_up_to
 from tests.support.cluster import cluster_test, leader_of, run_cluster
 from tests.support.placement import (
     add_placed,

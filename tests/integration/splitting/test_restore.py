@@ -6,14 +6,14 @@ from functools import partial
 
 import pytest
 
-from raftlog.admin.backup.format import BackupRefused
-from raftlog.admin.backup.online import BackupOptions
-from raftlog.admin.backup.reader import check_backup
-from raftlog.admin.backup.salvage import CannotSalvage, salvage
-from raftlog.archive.resharding import multiply_shards
-from raftlog.machine.naming import spec_of_class
+from raftlog.machine.routing.naming import spec_of_class
+from raftlog.recovery.archive.resharding import multiply_shards
+from raftlog.recovery.backup.format import BackupRefused
+from raftlog.recovery.backup.online import BackupOptions
+from raftlog.recovery.backup.reader import check_backup
+from raftlog.recovery.backup.salvage import CannotSalvage, salvage
 from raftlog.util.clock import SystemClock
-from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to, offline_node_of
+from tests.raftlog.recovery.backup.sim_nodes import SimNodes, back_up_to, offline_node_of
 from tests.support.cluster import cluster_test, leader_of, run_cluster
 from tests.support.placement import add_placed, begin_split, group_list, hosts_of, split_machine
 from tests.support.polling import until

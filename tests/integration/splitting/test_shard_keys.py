@@ -5,15 +5,15 @@ import asyncio
 import pytest
 
 from raftlog import MachineFault, shard_of_key
-from raftlog.admin.backup.reader import check_backup
-from raftlog.admin.backup.restore import restore
-from raftlog.admin.splits import begin_trial, plan_split
-from raftlog.archive.resharding import multiply_shards
 from raftlog.core.versions import CHECKS_SHARD_KEYS, LEVEL
 from raftlog.machine.shard_key import ShardNumbers
+from raftlog.recovery.archive.resharding import multiply_shards
+from raftlog.recovery.backup.reader import check_backup
+from raftlog.recovery.backup.restore import restore
+from raftlog.shards.admin.splits import begin_trial, plan_split
 from raftlog.testing.loop import run
 from raftlog.testing.network import NetworkConditions
-from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
+from tests.raftlog.recovery.backup.sim_nodes import SimNodes, back_up_to
 from tests.support.cluster import (
     Host,
     SimulatedCluster,

@@ -12,14 +12,14 @@ import pytest
 
 from raftlog import ByKey, Ok, Table, command, query
 from raftlog.admin.members import ChangeNotDone
-from raftlog.admin.splits import begin_trial, end_trial, plan_split, split_machine
-from raftlog.checks import division
 from raftlog.core.versions import CHECKS_SHARD_KEYS
-from raftlog.machine.atomic import rows
-from raftlog.machine.atomic.record_file import RecordFile
-from raftlog.node.splitting import preparer, state_copier
+from raftlog.machine.atomic.records import rows
+from raftlog.machine.atomic.records.record_file import RecordFile
+from raftlog.shards.admin.splits import begin_trial, end_trial, plan_split, split_machine
+from raftlog.shards.checks import division
+from raftlog.shards.splitting import preparer, state_copier
 from raftlog.testing.server import SimPorts
-from raftlog.util.fork_safety import fork_without_clients
+from raftlog.util.process.fork_safety import fork_without_clients
 from tests.support.cluster import client_of, cluster_test, leader_of
 from tests.support.placement import begin_split, group_list
 from tests.support.polling import until

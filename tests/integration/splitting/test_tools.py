@@ -12,15 +12,15 @@ import pytest
 
 from jepsen_like.real.system import HostFailed
 from raftlog import command
-from raftlog.admin.group_view import select_groups
 from raftlog.admin.machines import add_machine, list_machines
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown
 from raftlog.admin.members.placement import change_placement
-from raftlog.admin.splits import cancel_split, plan_split, run_split, split_machine
-from raftlog.admin.status import cluster_problem, cluster_statuses, cluster_warnings, settled_status
+from raftlog.admin.reports.group_view import select_groups
+from raftlog.admin.reports.status import cluster_problem, cluster_statuses, cluster_warnings, settled_status
 from raftlog.core.placement import PlacementChange
-from raftlog.machine.naming import MachineFlag, spec_of_class
+from raftlog.machine.routing.naming import MachineFlag, spec_of_class
 from raftlog.server import BadOptions, ServeOptions
+from raftlog.shards.admin.splits import cancel_split, plan_split, run_split, split_machine
 from statemachines.lock import Locks
 from tests.support import cluster
 from tests.support.cluster import cluster_test, leader_of

@@ -12,11 +12,12 @@ import pytest
 
 from raftlog import ByKey, Context, LeadershipLost, Machine, Ok, command, shard_of_key
 from raftlog.admin.members import ChangeNotDone
-from raftlog.admin.splits import begin_trial, end_trial, plan_split, split_machine
-from raftlog.admin.status import cluster_problem, settled_status
+from raftlog.admin.reports.status import cluster_problem, settled_status
 from raftlog.core.versions import CHECKS_SHARD_KEYS, LEVEL
-from raftlog.server.splitting import replica_trial, trials
-from raftlog.util.process_limits import MemoryUse
+from raftlog.shards.admin.splits import begin_trial, end_trial, plan_split, split_machine
+from raftlog.shards.extension import Shards
+from raftlog.shards.trials import replica_trial, trials
+from raftlog.util.process.process_limits import MemoryUse
 from statemachines.kv import KeyValue, Put
 from tests.support.cluster import client_of, cluster_test, follower_of, leader_of
 from tests.support.placement import group_list
@@ -190,7 +191,7 @@ async def test_one_node_at_a_time_is_leading_through_two_splits(world):
 
 @cluster_test(machine=Bank, nodes=1)
 async def test_a_trial_frees_its_copies_when_memory_is_short_and_still_checks_keys(world):
-    members, running = await operator_of(world), leader_of(world).server.split_trials._running
+    members, running = await operator_of(world), leader_of(world).node.extension(Shards).trials._running
     await begin_trial(members, "bank", 2)
     copies = [weakref.ref(copy.machine) for copy in running[0]._workspace._copies]
     running[0]._memory_use = lambda: MemoryUse(used=90, limit=100)

@@ -6,15 +6,15 @@ from itertools import count
 
 from statemachines.topics import Topics
 from statemachines.topics.consumer_groups import Committed, Reader
-from statemachines.topics.isolation import committed_batches
 from statemachines.topics.messages import Commit, Part
 from statemachines.topics.outboxes import transaction_subject
+from statemachines.topics.partitions.isolation import committed_batches
 from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.spread.courier import Courier
 from statemachines.topics.spread.leadership import RecordLeadership
 from statemachines.topics.transactions import Claim
 from tests.integration.groups.machines import add_machine
-from tests.raftlog.admin.backup.sim_nodes import restored
+from tests.raftlog.recovery.backup.sim_nodes import restored
 from tests.raftlog.server.services.gateways import own_node_at
 from tests.statemachines.topics.record_batches import batch
 from tests.support.cluster import wait_for_leader

@@ -4,16 +4,16 @@ import asyncio
 
 import pytest
 
-from raftlog.admin.backup.online import BackupOptions, CannotBackUp
-from raftlog.admin.backup.salvage import CannotSalvage, salvage
 from raftlog.admin.snapshots import take_snapshot
 from raftlog.node.snapshots.schedule import KEPT_SNAPSHOTS
+from raftlog.recovery.backup.online import BackupOptions, CannotBackUp
+from raftlog.recovery.backup.salvage import CannotSalvage, salvage
 from raftlog.testing.loop import run
 from raftlog.util.clock import SystemClock
 from statemachines.topics import Topics
 from statemachines.topics.record_group import RecordGroup
 from tests.integration.spreading.copier import copied_in, running, spread_topics
-from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to, offline_node_of
+from tests.raftlog.recovery.backup.sim_nodes import SimNodes, back_up_to, offline_node_of
 from tests.support.cluster import cluster_test, run_cluster
 from tests.support.placement import hosts_of
 from tests.support.splitting import copy_directory
@@ -57,7 +57,7 @@ def test_snapshots_stay_only_while_the_backup_asks_and_it_starts_over_without_th
     is_renewed, tmp_path, monkeypatch
 ):
     monkeypatch.setattr("raftlog.storage.snapshots.store.HOLD_TIME", 2_000_000)
-    monkeypatch.setattr("raftlog.admin.backup.checkpoints._RENEW_SECONDS", 0.5 if is_renewed else 100)
+    monkeypatch.setattr("raftlog.recovery.backup.checkpoints._RENEW_SECONDS", 0.5 if is_renewed else 100)
 
     async def scenario(world):
         async def stall(host, wanted):

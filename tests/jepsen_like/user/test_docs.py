@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.cli.commands.docs import Page
+from raftlog.cli.commands.develop.docs import Page
 from tests.jepsen_like.user.pytest_subprocess import run_pytest
 from tests.support import ROOT
 

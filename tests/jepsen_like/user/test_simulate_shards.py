@@ -17,8 +17,8 @@ from raftlog import (
     command,
     query,
 )
-from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.shard_key import shard_of_key
+from raftlog.machine.values.serialization import MachineRefused
 from statemachines.counter import Counter
 
 USERS = "abcdef"

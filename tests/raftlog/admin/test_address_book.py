@@ -6,7 +6,7 @@ import pytest
 
 from raftlog.admin import Operator, StatusReply, Unreachable
 from raftlog.admin.members import Members
-from raftlog.admin.status import cluster_statuses
+from raftlog.admin.reports.status import cluster_statuses
 from raftlog.core.ids import META_GROUP
 from raftlog.testing.admin_port import SimAdminPort
 from tests.support.cluster import run_cluster, wait_for_leader

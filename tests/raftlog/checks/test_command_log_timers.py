@@ -7,9 +7,9 @@ import pytest
 
 from raftlog import CheckFailed, Context, Machine, check_machine, check_upgrade, command, encode_call
 from raftlog.core.versions import LEVEL, Versions
-from raftlog.upgrade.comparison import Comparison
-from raftlog.upgrade.replay import RecordedCommand, Replayer
-from raftlog.upgrade.report import describe
+from raftlog.deploy.comparing.comparison import Comparison
+from raftlog.deploy.comparing.replay import RecordedCommand, Replayer
+from raftlog.deploy.comparing.report import describe
 from tests.raftlog.machine.timer_machines import Alarms, Shuffled
 
 SECOND = 1_000_000

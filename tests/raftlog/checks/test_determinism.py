@@ -12,9 +12,9 @@ from raftlog.checks.detectors.host_reads import run_watched
 from raftlog.checks.determinism import CheckFailed, check_machine
 from raftlog.machine.calls import encode_call
 from raftlog.machine.method import command
-from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import Context
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.serialization import MachineRefused
 from statemachines.counter import Counter
 from statemachines.kv import KeyValue
 from tests.raftlog.checks import careless as m

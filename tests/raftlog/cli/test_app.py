@@ -17,7 +17,7 @@ import pytest
 
 from raftlog import __version__
 from raftlog.cli.app import app, run
-from raftlog.cli.commands.cluster import commands_to_try
+from raftlog.cli.commands.develop.cluster import commands_to_try
 from raftlog.cli.exit_codes import Exit, exit_code_of
 from raftlog.cli.output import typed_command
 from raftlog.cli.plugins import _BUNDLED_PLUGINS, ENTRY_POINT_GROUP

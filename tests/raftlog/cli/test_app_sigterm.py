@@ -9,8 +9,8 @@ from tests.support.processes import run_program
 
 PROGRAM = """
 import asyncio, signal, sys
-from raftlog.admin.backup.format import Header
-from raftlog.admin.backup.writer import BackupWriter
+from raftlog.recovery.backup.format import Header
+from raftlog.recovery.backup.writer import BackupWriter
 from raftlog.cli import main
 from raftlog.cli.commands import backup
 

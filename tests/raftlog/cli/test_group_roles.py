@@ -21,7 +21,8 @@ from raftlog.cli.exit_codes import Exit
 from raftlog.client.cluster_file import FORMAT, ClusterFile, NodeEntry
 from raftlog.core.settings import Settings
 from raftlog.machine.shard_key import shard_of_key
-from raftlog.node.splitting.driver import SplitDriver
+from raftlog.shards.extension import Shards
+from raftlog.shards.splitting.driver import SplitDriver
 from statemachines.kv import KeyValue
 from statemachines.topics import Topics
 from tests.support.polling import until
@@ -372,7 +373,7 @@ def running_cluster(directory: Path) -> Iterator[Callable[[], None]]:
             await asyncio.wrap_future(stopped)
 
     async def split_halfway() -> None:
-        await node.splits.begin("half", 4)
+        await node.extension(Shards).splits.begin("half", 4)
         await until(lambda: node.machines.listed.splits[-1].seals)
         await until(
             lambda: all(

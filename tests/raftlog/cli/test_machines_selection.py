@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.cli.commands import cluster
+from raftlog.cli.commands.develop import cluster
 from statemachines.topics.settings import PARTITIONS_VARIABLE
 from tests.support.processes import raftlog, serving_node
 

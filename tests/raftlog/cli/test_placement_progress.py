@@ -1,8 +1,8 @@
 """`MoveProgress` prints the reason for a long wait on standard error."""
 
+from raftlog.admin.placement_status import PlacementStatus
 from raftlog.cli.placement_progress import MoveProgress
 from raftlog.cli.terminal import progress
-from raftlog.node.placement.status import PlacementStatus
 
 
 def test_a_long_wait_is_explained_once_a_minute(monkeypatch, capsys):

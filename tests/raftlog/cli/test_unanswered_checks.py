@@ -7,9 +7,9 @@ import pytest
 
 from raftlog.admin import Forbidden, Operator, Unreachable, machines
 from raftlog.admin.members import ChangeUnknown, Members
-from raftlog.cli.commands import salvage
 from raftlog.cli.exit_codes import CommandFailed
 from raftlog.core.membership import Member
+from raftlog.recovery.commands import salvage
 from raftlog.testing.loop import run
 
 

@@ -12,14 +12,14 @@ from raftlog.core.entry import Command
 from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import ClusterId, GroupId
 from raftlog.machine.builtin.sessions import Session, SessionLimits, Sessions
-from raftlog.machine.directory import MachineDirectory, ServedMachine
 from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Position
 from raftlog.machine.method import command, query
 from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.routing.directory import MachineDirectory, ServedMachine
 from raftlog.machine.state_machine import Context
 from raftlog.machine.typed_machine import Machine
-from raftlog.node.watch_memory import WatchMemory
+from raftlog.node.applying.watch_memory import WatchMemory
 from raftlog.server.services import Service
 from raftlog.testing.loop import run
 from raftlog.transport.client.consistency import Level

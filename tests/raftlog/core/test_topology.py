@@ -18,8 +18,8 @@ from raftlog.core.ids import NOTHING, EntryId
 from raftlog.core.membership import Membership
 from raftlog.core.split import Split
 from raftlog.core.topology import Group, GroupName, GroupRole, Topology, machine_name_in, owner_of_key
-from raftlog.machine.directory import MachineDirectory, ServedMachine
-from raftlog.server.status import machine_message
+from raftlog.machine.routing.directory import MachineDirectory, ServedMachine
+from raftlog.server.monitoring.status import machine_message
 
 WHOLE, HOME, ATTACHED, SHARD, PARENT, CHILD, FUTURE_CHILD = GroupRole
 
@@ -226,7 +226,7 @@ OTHER_NAMES = re.compile(r"module|spec\b|file\.name|method|query|checksum|CODE|p
 OTHER_SPLITS = {
     "jepsen_like/mutants/mutant.py": 2,  # oracles
     "raftlog/cli/parameters.py": 1,  # home directories
-    "raftlog/machine/directory.py": 1,  # event types
+    "raftlog/machine/routing/directory.py": 1,  # event types
     "raftlog/machine/event.py": 2,  # positions
     "raftlog/storage/snapshots/manifest.py": 1,  # files
 }

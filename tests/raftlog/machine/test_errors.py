@@ -11,11 +11,11 @@ import pytest
 from raftlog import Context, Machine, MachineError, command, encode_call
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.as_json.json_calls import error_fields
 from raftlog.machine.calls import decode_result
 from raftlog.machine.errors import sent_values
-from raftlog.machine.json_calls import error_fields
 from raftlog.machine.result import Kind
-from raftlog.machine.serialization import MachineRefused
+from raftlog.machine.values.serialization import MachineRefused
 from raftlog.past.levels import RELEASE_0_2
 from tests.support.logs import Log, sessionless
 

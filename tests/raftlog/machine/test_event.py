@@ -18,9 +18,9 @@ from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Emitted, Event, Position
 from raftlog.machine.method import command
 from raftlog.machine.result import Kind
-from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import Context
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.serialization import MachineRefused
 from tests.support.logs import Log, feed, numbered, open_session, sessionless
 
 

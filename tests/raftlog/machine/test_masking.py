@@ -7,13 +7,13 @@ import pytest
 from pydantic import BaseModel, SecretStr
 
 from raftlog import CheckFailed, Event, Machine, Table, check_upgrade, command, encode_call, query
-from raftlog.archive.reading.commands import describe
 from raftlog.checks.formatting import call_text
+from raftlog.deploy.taking_over.takeover import StateLost
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.masking import MASK, masked_call, masked_value
-from raftlog.machine.taking_over.takeover import StateLost
+from raftlog.recovery.archive.reading.commands import describe
 from raftlog.server.console.log_entries import entry_rows
-from tests.raftlog.machine.taking_over.support import deployed, shop, take_over
+from tests.raftlog.deploy.taking_over.support import deployed, shop, take_over
 from tests.support.logs import Log, sessionless
 
 SECRET = SecretStr("Zx81")

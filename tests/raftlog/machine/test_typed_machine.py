@@ -17,9 +17,9 @@ from raftlog.machine.errors import MachineError
 from raftlog.machine.event import Event
 from raftlog.machine.method import command, query
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import Context
 from raftlog.machine.typed_machine import NO_MATCHING_METHOD, Machine, machine_methods
+from raftlog.machine.values.serialization import MachineRefused
 
 T = TypeVar("T")
 

@@ -15,8 +15,8 @@ import pytest
 
 from raftlog import Client, LocalCluster, Machine, command, encode_call, query
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.isolation import importing_apart
-from raftlog.node.fork import ProcessForker
+from raftlog.machine.guards.isolation import importing_apart
+from raftlog.node.background.fork import ProcessForker
 from tests.support.hiding import unseen
 from tests.support.logs import Log, sessionless
 from tests.support.processes import process

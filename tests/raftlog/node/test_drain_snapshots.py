@@ -4,7 +4,7 @@ import asyncio
 from unittest.mock import patch
 
 from raftlog.storage.snapshots.writer import SnapshotWriter
-from tests.raftlog.node.deploying.support import Till, pay, till_test, wait_until_ready
+from tests.raftlog.deploy.support import Till, pay, till_test, wait_until_ready
 from tests.raftlog.node.state.support import stop
 from tests.support.cluster import cluster_test, follower_of, node_of, wait_for_equal_states
 

@@ -21,14 +21,14 @@ async def add_learner(node) -> None:
 async def test_a_membership_change_does_not_use_the_closed_transport(world: SimulatedCluster) -> None:
     host = leader_of(world)
     node = node_of(host)
-    close = node._transport.close
+    close = node.transport.close
 
     async def close_slowly() -> None:
         await close()
         await add_learner(node)
         await asyncio.sleep(0.1)
 
-    node._transport.close = close_slowly
+    node.transport.close = close_slowly
     await host.stop()
     assert len(node.status().membership.members) == 2
 
@@ -39,10 +39,10 @@ async def test_a_failure_during_the_exit_does_not_close_the_log_under_a_write(
 ) -> None:
     host = leader_of(world)
     node = node_of(host)
-    close = node._transport.close
+    close = node.transport.close
 
     async def fail_during_a_write() -> None:
-        node._transport.close = close
+        node.transport.close = close
         await close()
         await add_learner(node)
         for _ in range(100):  # no virtual time passes, so the sync cannot end
@@ -50,7 +50,7 @@ async def test_a_failure_during_the_exit_does_not_close_the_log_under_a_write(
         assert node.wal._writer.busy
         raise ConnectionError
 
-    node._transport.close = fail_during_a_write
+    node.transport.close = fail_during_a_write
     host._stop.set()
     error = await host.death()
     assert pytest.RaisesGroup(ConnectionError, flatten_subgroups=True, allow_unwrapped=True).matches(error)

@@ -9,9 +9,9 @@ from pkgutil import resolve_name
 import msgspec
 import pytest
 
+from raftlog.deploy.old_code.source_store import StoredClass, StoredModule
 from raftlog.machine.code.sources import digest_of
 from raftlog.past.stored_imports import NAMES, PATHS
-from raftlog.upgrade.source_store import StoredClass, StoredModule
 from tests.support import ROOT
 
 pytestmark = pytest.mark.medium
@@ -76,7 +76,7 @@ def check_stored(tmp_path: Path, source: str, checks: str, earlier: str = "") ->
     """Run `checks` in a process that has loaded `source` as the module `old`, perhaps after an `earlier` source."""
     done = run(
         "from pathlib import Path\n"
-        "from raftlog.upgrade.source_store import load_stored_class\n"
+        "from raftlog.deploy.old_code.source_store import load_stored_class\n"
         f"{earlier and store(tmp_path, 'earlier', earlier)}\n"
         f"Old = {store(tmp_path, 'old', source)}\n"
         f"import old, raftlog.extend\n{checks}"
@@ -113,7 +113,7 @@ def test_a_stored_class_has_the_protocols_of_its_retired_methods(tmp_path: Path,
 
 @pytest.mark.parametrize("statement", ["import raftlog.cluster", "from raftlog import KeepsTimes"])
 def test_other_programs_do_not_get_these_names(statement: str) -> None:
-    done = run(f"import raftlog.upgrade.source_store\n{statement}")
+    done = run(f"import raftlog.deploy.old_code.source_store\n{statement}")
     assert done.stderr.splitlines()[-1].startswith(("ModuleNotFoundError", "ImportError"))
 
 

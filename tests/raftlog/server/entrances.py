@@ -16,7 +16,7 @@ from raftlog.admin.certificates import Authority
 from raftlog.core.versions import LEVEL
 from raftlog.machine.call_errors import CallForbidden
 from raftlog.pb import client_pb2 as pb
-from raftlog.server.internal_errors import INTERNAL_ERROR
+from raftlog.server.runtime.internal_errors import INTERNAL_ERROR
 from raftlog.transport.tls import TlsFiles
 from statemachines.kv import KeyValue
 from statemachines.sql import Sql, Statement

@@ -2,7 +2,8 @@
 
 from datetime import timedelta
 
-from raftlog.admin.record_groups import RecordGroupStatus
+from raftlog.admin.placement_status import PlacementStatus
+from raftlog.admin.reports.record_groups import RecordGroupStatus
 from raftlog.admin.values import ArchiveGap, ArchiveStatus, SplitStatus, StartProgress, TableStatus
 from raftlog.core.deployment import CodeStatus
 from raftlog.core.digests import Difference, Origin, WrongStateRecord
@@ -14,11 +15,10 @@ from raftlog.core.split import Split
 from raftlog.core.status import ClockOffset, PeerStatus, Status
 from raftlog.core.versions import Versions
 from raftlog.machine.builtin.outbox import HandlerStatus
-from raftlog.machine.directory import ServedMachine
-from raftlog.node.conditions import Condition, Problem
-from raftlog.node.placement.status import PlacementStatus
+from raftlog.machine.routing.directory import ServedMachine
+from raftlog.node.reporting.conditions import Condition, Problem
 from raftlog.node.snapshots.retention import Retention
-from raftlog.server.status import DirectLinks, NodeStatus
+from raftlog.server.monitoring.status import DirectLinks, NodeStatus
 
 A, B, C = NodeId(1), NodeId(2), NodeId(3)
 MEMBERS = (

@@ -14,7 +14,7 @@ from raftlog.client.cluster_file import reserve_ports
 from raftlog.core.membership import Member, Membership
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.server import Address, ServeOptions, Server
-from raftlog.server.internal_errors import STRICT_VARIABLE
+from raftlog.server.runtime.internal_errors import STRICT_VARIABLE
 from tests.raftlog.cli.commands.init_statuses import initialised, nodes, waiting
 from tests.support.polling import until
 from tests.support.servers import CLUSTER, serving

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from raftlog import CallFailed
-from raftlog.server.internal_errors import STRICT_VARIABLE
+from raftlog.server.runtime.internal_errors import STRICT_VARIABLE
 from tests.raftlog.server.access.support import client_of
 from tests.raftlog.server.entrances import ALL, WITH_KEYS, Texts, entrances
 

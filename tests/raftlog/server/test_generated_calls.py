@@ -22,8 +22,8 @@ import pytest
 
 from raftlog import BlockingClient, Context, MachineError, MachineRefused, Position
 from raftlog.core.versions import LEVEL
-from raftlog.machine.applying.class_check import check_class
-from raftlog.machine.json_calls import arguments_form, error_fields, result_form
+from raftlog.machine.as_json.json_calls import arguments_form, error_fields, result_form
+from raftlog.machine.guards.class_check import check_class
 from raftlog.pb import client_pb2 as pb
 from statemachines.counter import Counter
 from tests.raftlog.machine.values.support import Types, exact

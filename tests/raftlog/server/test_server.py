@@ -33,7 +33,7 @@ from raftlog.transport.client.link import LinkBroken
 from raftlog.transport.peer.handshake import NO_CLUSTER
 from statemachines.counter import Counter
 from statemachines.kv import KeyValue
-from tests.raftlog.admin.backup.samples import RESTORED_1
+from tests.raftlog.recovery.backup.samples import RESTORED_1
 from tests.raftlog.server.unary_calls import call
 from tests.support.polling import until
 from tests.support.servers import CLUSTER, member, options

@@ -19,7 +19,7 @@ from raftlog.storage.snapshots import SnapshotId, Snapshots
 from raftlog.storage.wal.inspection import verify
 from raftlog.testing.disk import SimDisk
 from statemachines.counter import Counter
-from tests.raftlog.admin.backup.samples import RESTORED_1
+from tests.raftlog.recovery.backup.samples import RESTORED_1
 from tests.raftlog.storage.disks import disk_with, open_log
 from tests.raftlog.storage.tracked_storage import G0, FixedClock, entries_in_term, entry, membership, write
 from tests.support import ROOT
@@ -75,7 +75,7 @@ async def test_a_directory_of_format_1_is_sound() -> None:
 SNAPSHOT_1 = ROOT / "tests/raftlog/storage/fixtures/snapshot-1"
 """A snapshot of group 0 at 2@1 of cluster c0ffee, in four parts: a counter of 42 and one session.
 
-Made with `write_part` and `seal` from `tests.raftlog.admin.backup.samples.state(0, 42)`.
+Made with `write_part` and `seal` from `tests.raftlog.recovery.backup.samples.state(0, 42)`.
 """
 
 

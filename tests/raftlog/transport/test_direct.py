@@ -12,7 +12,7 @@ import pytest
 from raftlog.admin import Operator
 from raftlog.admin.bootstrap import initialise
 from raftlog.admin.certificates import Authority
-from raftlog.admin.status import node_values
+from raftlog.admin.reports.status import node_values
 from raftlog.client import Client
 from raftlog.core.ids import Boot, NodeId
 from raftlog.machine.call_errors import CallFailed

@@ -4,15 +4,15 @@ import pytest
 
 from raftlog import NotDivisible, encode_call, shard_of_key
 from raftlog.checks.command_log import START, entry_for
-from raftlog.checks.division import dry_run_division
 from raftlog.core.entry import Command, encode_commands
 from raftlog.extend import decode_result
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.builtin.timer_table import command_to_fire
-from raftlog.machine.dividing.children import Division
-from raftlog.machine.split_risks import BOUND_SESSIONS
+from raftlog.machine.routing.split_risks import BOUND_SESSIONS
 from raftlog.machine.state_machine import MACHINE, SESSIONS
+from raftlog.shards.checks.division import dry_run_division
+from raftlog.shards.dividing.children import Division
 from statemachines.kv import HistoryLimits, KeyValue, Put
 
 CHILDREN = {shard: shard + 1 for shard in range(6)}

@@ -6,9 +6,9 @@ from random import Random
 import pytest
 
 from raftlog import Context
-from raftlog.server.memory_watch import memory_conditions
+from raftlog.server.monitoring.memory_watch import memory_conditions
 from raftlog.testing.server import SimPorts
-from raftlog.util.process_limits import MemoryUse
+from raftlog.util.process.process_limits import MemoryUse
 from statemachines.kv import DEFAULT_QUOTA, Delete, DeletePrefix, KeyValue, Put, QuotaExceeded
 from tests.statemachines.kv.support import Replica, SmallSlices, random_key, run_on_model
 from tests.support.cluster import client_of, run_cluster, wait_for_equal_states

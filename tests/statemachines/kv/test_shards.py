@@ -10,7 +10,7 @@ import pytest
 from raftlog import NOW, CallFailed, Context, Ok, Position, Subscription, encode_call, shard_of_key
 from raftlog.client.methods import Calls
 from raftlog.extend import decode_result
-from raftlog.machine.sharding import merge_results
+from raftlog.machine.routing.sharding import merge_results
 from raftlog.server.services.routing import groups_of_call, running_machines
 from statemachines import kv
 from statemachines.kv import DeletePrefix, IfVersion, KeyValue, Put, Scan

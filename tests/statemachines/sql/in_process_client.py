@@ -8,7 +8,7 @@ from typing import Any
 from raftlog import Context, Kind, encode_call
 from raftlog.extend import AnswerBeside, AnswerLater, decode_result
 from statemachines.sql import Sql, dbapi
-from statemachines.sql.write_lock import LEASE_WAIT_SECONDS
+from statemachines.sql.transactions.write_lock import LEASE_WAIT_SECONDS
 
 
 class LocalClient:

@@ -9,8 +9,8 @@ from itertools import pairwise
 
 import pytest
 
-from raftlog.sqlite import authorizer
-from raftlog.sqlite import connection as sqlite_connection
+from raftlog.sql import authorizer
+from raftlog.sql import connection as sqlite_connection
 from statemachines.sql import Sql, SqlError, Statement, quoted
 from tests.statemachines.sql.in_process_changes import follow, rest, run, step
 from tests.statemachines.sql.in_process_client import LocalClient, connect

@@ -11,7 +11,7 @@ from raftlog.extend import decode_result
 from statemachines.sql import Sql, SqlError, Statement, dbapi
 from statemachines.sql.dump import dump_file
 from statemachines.sql.script_runner import ScriptRunner
-from statemachines.sql.transaction_steps import Step, Transaction
+from statemachines.sql.transactions.transaction_steps import Step, Transaction
 from tests.statemachines.sql.in_process_client import LocalClient, connect
 from tests.support.logs import snapshot
 

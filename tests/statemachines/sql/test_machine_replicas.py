@@ -10,8 +10,8 @@ from jepsen_like import simulate
 from raftlog import Kind, encode_call
 from raftlog.checks.command_log import CommandLog
 from raftlog.machine.applying.applier import Applier
-from raftlog.sqlite.authorizer import STEPS_PER_CHECK
-from raftlog.sqlite.command_limits import MIGRATION_STEP_FACTOR
+from raftlog.sql.authorizer import STEPS_PER_CHECK
+from raftlog.sql.command_limits import MIGRATION_STEP_FACTOR
 from statemachines.sql import Sql, Statement
 from tests.statemachines.sql.random_statements import BEGINNING, Impatient, random_statements
 from tests.support.seeds import few

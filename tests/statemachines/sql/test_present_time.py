@@ -6,7 +6,7 @@ import pytest
 
 from raftlog import Context, encode_call
 from statemachines.sql import Sql, Statement
-from statemachines.sql.transaction_steps import Step
+from statemachines.sql.transactions.transaction_steps import Step
 from tests.statemachines.sql.in_process_client import LocalClient, connect
 from tests.support.cluster import client_of, cluster_test
 

@@ -12,7 +12,7 @@ from sqlalchemy import create_engine, text
 from raftlog import BlockingClient, Client
 from statemachines.sql import Sql, Statement, dbapi
 from statemachines.sql.changes import Changes
-from statemachines.sql.transaction_steps import Step, Transaction
+from statemachines.sql.transactions.transaction_steps import Step, Transaction
 from tests.support.polling import until
 from tests.support.servers import member
 
@@ -142,7 +142,7 @@ def test_a_subscriber_gets_each_change_once_when_the_leader_dies(raft_cluster: A
 
 @pytest.mark.medium
 async def test_the_write_lock_skips_the_waiters_of_a_client_that_is_gone(tmp_path, monkeypatch):
-    monkeypatch.setattr("statemachines.sql.write_lock.MAX_IDLE_SECONDS", 3600)
+    monkeypatch.setattr("statemachines.sql.transactions.write_lock.MAX_IDLE_SECONDS", 3600)
 
     def write(client, id):
         return client.outcome(Sql.step, Transaction(id, 0), 0, Step("create table t (n)"))

@@ -60,7 +60,7 @@ def test_another_statement_with_the_same_id_and_result_is_not_acknowledged(clien
 
 
 def test_a_forgotten_commit_stays_unknown(client, monkeypatch):
-    monkeypatch.setattr("raftlog.sqlite.recent_commits.MAX_COMMITS", 1)
+    monkeypatch.setattr("raftlog.sql.recent_commits.MAX_COMMITS", 1)
     with connect(client) as other:
         other.execute(INCREMENT)
     with pytest.raises(sqlite3.OperationalError, match=r"unknown whether.*too old"):

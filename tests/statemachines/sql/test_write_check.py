@@ -8,7 +8,7 @@ import pytest
 from raftlog import encode_call
 from raftlog.extend import LeaderView
 from statemachines.sql import Sql, SqlError, Statement
-from statemachines.sql.transaction_steps import Step, Transaction
+from statemachines.sql.transactions.transaction_steps import Step, Transaction
 from tests.statemachines.sql.in_process_client import LocalClient
 from tests.statemachines.sql.support import INSERT, NUMBERS, PLACES, SORT, client_at, driver, needs_proc
 from tests.statemachines.sql.support import virtual_clock as virtual_clock

@@ -2,8 +2,9 @@
 
 from raftlog import Context
 from raftlog.extend import AnswerBeside, decode_result
-from statemachines.topics import Topics, append_buffer
+from statemachines.topics import Topics
 from statemachines.topics.messages import Part
+from statemachines.topics.partitions import append_buffer
 
 FILE_BYTES = 50_000
 

@@ -4,9 +4,9 @@ from struct import pack
 
 from crc32c import crc32c
 
-from statemachines.topics.batch import HEADER_BYTES, batches
-from statemachines.topics.compression import compress, decompress
-from statemachines.topics.records import records
+from statemachines.topics.partitions.batch import HEADER_BYTES, batches
+from statemachines.topics.partitions.compression import compress, decompress
+from statemachines.topics.partitions.records import records
 
 
 def batch(*values, **options):

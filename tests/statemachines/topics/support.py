@@ -8,13 +8,13 @@ import pytest
 
 from raftlog import Context
 from statemachines.topics import Topics
-from statemachines.topics.batch import batches
 from statemachines.topics.consumer_groups import Committed, Joining, Reader
 from statemachines.topics.errors import TopicsError
 from statemachines.topics.instructions import Delivery
-from statemachines.topics.isolation import committed_batches
 from statemachines.topics.messages import Commit, Part
 from statemachines.topics.outboxes import Leader
+from statemachines.topics.partitions.batch import batches
+from statemachines.topics.partitions.isolation import committed_batches
 from statemachines.topics.record_group import RecordGroup
 from statemachines.topics.transactions import Claim
 from tests.statemachines.topics.machines import empty_topics

@@ -7,9 +7,10 @@ import pytest
 from raftlog import CallFailed, Context
 from raftlog.machine.result import Refusal
 from raftlog.server import Address
-from statemachines.topics import Topics, compression
-from statemachines.topics.batch import Batch, with_records
+from statemachines.topics import Topics
 from statemachines.topics.kafka.front_end import FrontEnd
+from statemachines.topics.partitions import compression
+from statemachines.topics.partitions.batch import Batch, with_records
 from tests.integration.spreading.copier import running
 from tests.raftlog.server.services.gateways import own_node_at
 from tests.statemachines.topics.machines import new_topics

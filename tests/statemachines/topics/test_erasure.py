@@ -7,7 +7,8 @@ import pytest
 from raftlog import Context, encode_call
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
-from statemachines.topics import Topics, append_buffer, compression, segments
+from statemachines.topics import Topics
+from statemachines.topics.partitions import append_buffer, compression, segments
 from tests.statemachines.topics.machines import empty_topics, new_topics, read_part
 from tests.statemachines.topics.record_batches import batch, keyed, read_records
 from tests.statemachines.topics.support import Cluster, compact, restored

@@ -11,11 +11,12 @@ from raftlog import Context, SharedFile, check_machine, encode_call
 from raftlog.core.versions import LEVEL, Versions
 from raftlog.extend import AnswerBeside, LocalFailure
 from raftlog.machine.applying.applier import Applier
-from statemachines.topics import Topics, append_buffer, machine, segments
-from statemachines.topics.batch import batches
+from statemachines.topics import Topics, machine
 from statemachines.topics.consumer_groups import Committed, Joining
 from statemachines.topics.errors import Code
 from statemachines.topics.messages import Commit, Part
+from statemachines.topics.partitions import append_buffer, segments
+from statemachines.topics.partitions.batch import batches
 from tests.statemachines.topics.machines import empty_topics, new_topics, read_part
 from tests.statemachines.topics.record_batches import batch
 from tests.statemachines.topics.support import refused

@@ -6,8 +6,8 @@ import pytest
 
 from raftlog import Client, Level
 from raftlog.cli.app import run as cli
-from statemachines.topics import append_buffer
 from statemachines.topics.messages import Part
+from statemachines.topics.partitions import append_buffer
 from tests.statemachines.topics.machines import FILE_BYTES, SmallFiles
 from tests.statemachines.topics.record_batches import batch
 from tests.support.polling import wait_until

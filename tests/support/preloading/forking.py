@@ -27,7 +27,7 @@ _USERS_TEST = ("pytest", "jepsen_like.user.simulate", "jepsen_like.user.seed_run
 IMPORTS = {
     "raftlog": (
         *_NODE,
-        "raftlog.cli.commands.cluster",
+        "raftlog.cli.commands.develop.cluster",
         "statemachines.kv.cli",
         "rich.table",
         "rich.progress",
@@ -35,10 +35,10 @@ IMPORTS = {
     "jepsen_like.real.nodes.node_process": _NODE,
     "pytest": (*_USERS_TEST, "jepsen_like.real.raft_cluster"),
     "raftlog.checks.subprocess_replay": _USERS_TEST,
-    "raftlog.upgrade.process_comparison": (),
-    "raftlog.upgrade.helper": (),
-    "raftlog.archive.reading.comparison": (),
-    "statemachines.topics.compaction": (),
+    "raftlog.deploy.comparing.process_comparison": (),
+    "raftlog.deploy.old_code.helper": (),
+    "raftlog.recovery.archive.reading.comparison": (),
+    "statemachines.topics.partitions.compaction": (),
     "raftlog.node.replay": ("raftlog.node.replay.worker", "statemachines.kv"),
 }
 """The programs that start as forks, each with the further modules that it usually imports."""

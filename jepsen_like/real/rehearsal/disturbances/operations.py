@@ -18,7 +18,7 @@ from jepsen_like.real.rehearsal.monitor import check_metrics
 from jepsen_like.real.rehearsal.report import Violation
 from raftlog import CallFailed, CallUnknown, Client
 from raftlog.admin import Operator, Refused, Unreachable
-from raftlog.admin.deployments import why_not_in_force
+from raftlog.admin.reports.deployments import why_not_in_force
 from raftlog.admin.values import ArchiveGap, ArchiveHealth, ArchiveReport
 from raftlog.cli.exit_codes import Exit
 from raftlog.core.ids import META_GROUP, ClusterId

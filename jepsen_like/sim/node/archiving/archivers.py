@@ -22,18 +22,18 @@ from jepsen_like.sim.plan import Archiving
 from jepsen_like.sim.verdict import Violation
 from raftlog.admin import Operator
 from raftlog.admin.values import ArchiveReport, ArchiveResponse, ArchiveStatus
-from raftlog.archive.errors import ArchiveError
-from raftlog.archive.files.catalog import GroupCatalog
-from raftlog.archive.files.encryption import Keys, new_key
-from raftlog.archive.files.format import GroupMark, folder
-from raftlog.archive.files.store import Store
-from raftlog.archive.writing.active_archiver import DAMAGED_SNAPSHOTS, MARK_SECONDS
-from raftlog.archive.writing.archiver import run_archiver
-from raftlog.archive.writing.context import ArchiverOptions, ArchiveSource, HistoryRewritten
-from raftlog.archive.writing.integrity import SCRUB_FILES
-from raftlog.archive.writing.retention import KeepRule, Removal
 from raftlog.core.ids import META_GROUP, Micros
-from raftlog.server.archive_registry import ARCHIVER_TIMEOUT
+from raftlog.recovery.archive.errors import ArchiveError
+from raftlog.recovery.archive.files.catalog import GroupCatalog
+from raftlog.recovery.archive.files.encryption import Keys, new_key
+from raftlog.recovery.archive.files.format import GroupMark, folder
+from raftlog.recovery.archive.files.store import Store
+from raftlog.recovery.archive.writing.active_archiver import DAMAGED_SNAPSHOTS, MARK_SECONDS
+from raftlog.recovery.archive.writing.archiver import run_archiver
+from raftlog.recovery.archive.writing.context import ArchiverOptions, ArchiveSource, HistoryRewritten
+from raftlog.recovery.archive.writing.integrity import SCRUB_FILES
+from raftlog.recovery.archive.writing.retention import KeepRule, Removal
+from raftlog.recovery.archive_registry import ARCHIVER_TIMEOUT
 from raftlog.testing.admin_port import SimAdminPort
 from raftlog.testing.clock import SimClock
 

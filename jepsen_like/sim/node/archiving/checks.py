@@ -19,19 +19,19 @@ from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.swarm.archives import UNLIMITED_LOG
 from jepsen_like.sim.verdict import Violation
-from raftlog.admin.backup.format import BackupDamaged, BackupRefused
-from raftlog.admin.backup.reader import check_backup
 from raftlog.archive import Archive
-from raftlog.archive.errors import ArchiveError, NotArchived
-from raftlog.archive.files.format import SnapshotFile
-from raftlog.archive.moments import LATEST, Moment
-from raftlog.archive.reading.history import MachineHistory
-from raftlog.archive.reading.inspection import find_problems
 from raftlog.core.deployment import Switch, record_in
 from raftlog.core.entry import Entry, EntryKind, decode_commands
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
 from raftlog.machine.event import Position
 from raftlog.machine.state_machine import GROUPS, ApplyStopped, StateMachine
+from raftlog.recovery.archive.errors import ArchiveError, NotArchived
+from raftlog.recovery.archive.files.format import SnapshotFile
+from raftlog.recovery.archive.moments import LATEST, Moment
+from raftlog.recovery.archive.reading.history import MachineHistory
+from raftlog.recovery.archive.reading.inspection import find_problems
+from raftlog.recovery.backup.format import BackupDamaged, BackupRefused
+from raftlog.recovery.backup.reader import check_backup
 from raftlog.testing.memory_store import MemoryStore
 
 _MOMENTS_PER_SPAN = 8

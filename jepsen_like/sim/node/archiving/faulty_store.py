@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 from jepsen_like.faults import LoseArchive, Skipped
 from jepsen_like.sim.node.blocking import wait_for
 from jepsen_like.sim.node.context import NodeTierContext
-from raftlog.archive.errors import StoreFailed
-from raftlog.archive.files.format import IDENTITY
+from raftlog.recovery.archive.errors import StoreFailed
+from raftlog.recovery.archive.files.format import IDENTITY
 from raftlog.testing.memory_store import MemoryStore
 
 _SECONDS = (0.0005, 0.002, 0.02)

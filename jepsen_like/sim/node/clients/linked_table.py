@@ -29,10 +29,10 @@ from raftlog.machine.call_errors import CallFailed, CallUnknown
 from statemachines.sql import Rows, SqlError, Statement
 from statemachines.topics import Topics
 from statemachines.topics.errors import TopicsError
-from statemachines.topics.isolation import committed_batches
 from statemachines.topics.link_state import FillLink, LinkStatus, TableLink
 from statemachines.topics.links.messages import Message, decode_batch
 from statemachines.topics.messages import Part
+from statemachines.topics.partitions.isolation import committed_batches
 
 Row = tuple[Any, ...]
 

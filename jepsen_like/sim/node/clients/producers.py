@@ -15,10 +15,10 @@ from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Workload
 from jepsen_like.sim.verdict import Violation
 from raftlog.machine.call_errors import CallError, CallFailed, CallUnknown
-from statemachines.topics.append_buffer import RecordFolder
 from statemachines.topics.consumer_groups import Committed
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.messages import Commit, Part
+from statemachines.topics.partitions.append_buffer import RecordFolder
 
 _TOPIC = "log"
 _PARTITIONS = 2

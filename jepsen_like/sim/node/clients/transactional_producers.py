@@ -15,8 +15,8 @@ from jepsen_like.sim.verdict import Violation
 from raftlog.machine.call_errors import CallFailed, CallUnknown
 from statemachines.topics.consumer_groups import Committed, Reader
 from statemachines.topics.errors import Code, TopicsError
-from statemachines.topics.isolation import committed_batches
 from statemachines.topics.messages import Commit, Part
+from statemachines.topics.partitions.isolation import committed_batches
 from statemachines.topics.transactions import Claim, Ended
 
 T = TypeVar("T")

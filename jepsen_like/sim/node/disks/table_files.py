@@ -8,11 +8,12 @@ from pathlib import Path
 from typing import Literal
 from unittest.mock import patch
 
-from raftlog.machine.atomic import index_base, record_index, rows, transaction
-from raftlog.machine.atomic.record_file import RecordFile, TableFiles
+from raftlog.machine.atomic import transaction
+from raftlog.machine.atomic.records import index_base, record_index, rows
+from raftlog.machine.atomic.records.record_file import RecordFile, TableFiles
 from raftlog.machine.atomic.store import Store, store_of
 from raftlog.node.applying import table_watch
-from raftlog.node.splitting import preparer
+from raftlog.shards.splitting import preparer
 from raftlog.storage.snapshots.manifest import shared_name
 
 FILE_READS = "effect/record-read-from-file"

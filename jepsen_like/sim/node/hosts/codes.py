@@ -14,11 +14,11 @@ from jepsen_like.sim.verdict import Violation
 from raftlog.core.deployment import Code
 from raftlog.core.entry import Entry
 from raftlog.core.ids import GroupId, Index
+from raftlog.deploy.codes import Helper, LocalHelper
+from raftlog.deploy.taking_over.old_state import Progress, Setup
 from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.taking_over.old_state import Progress, Setup
-from raftlog.node.codes import Helper, LocalHelper
-from raftlog.node.offload import Offload
+from raftlog.node.background.offload import Offload
 from raftlog.testing.codes import SimCodes
 from raftlog.testing.offload import InlineOffload
 

@@ -22,7 +22,8 @@ from raftlog.core.membership import decode_membership
 from raftlog.core.raft import Raft
 from raftlog.core.versions import OutdatedRelease
 from raftlog.node.membership import removal
-from raftlog.server.archive_registry import ArchiveRegistry
+from raftlog.recovery.archive_registry import ArchiveRegistry
+from raftlog.recovery.extension import Recovery
 from raftlog.server.errors import CannotServe
 from raftlog.storage import DiskError, DiskFull, LogDamaged, StorageRefused
 from raftlog.testing.disk import SimDisk
@@ -94,7 +95,11 @@ class Host(Hardware):
     @property
     def archives(self) -> ArchiveRegistry | None:
         """The process's view of the cluster's archives, or None unless the node is serving."""
-        return None if self.server is None else self.server.archives
+        return (
+            None
+            if self.server is None
+            else next(each for each in self.server.extensions if isinstance(each, Recovery)).archives
+        )
 
     @property
     def class_indexes(self) -> Mapping[GroupId, int]:

@@ -34,16 +34,17 @@ from raftlog.core.raft import Raft
 from raftlog.core.ready import ChangeProposal, Ready, TransferAnswer
 from raftlog.core.versions import LEVEL
 from raftlog.core.witnesses import Witnesses
+from raftlog.deploy.deployer import deployer_of
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.code_gate import CodeGate
-from raftlog.machine.leader_view import QueryCaller
+from raftlog.machine.optional.leader_view import QueryCaller
 from raftlog.machine.result import Result
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
 from raftlog.node.calls.read_queue import ReadDone
-from raftlog.node.conditions import Notice
 from raftlog.node.log_writer import DurabilityListener, LogWriter
 from raftlog.node.replica import Replica
+from raftlog.node.reporting.conditions import Notice
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.client.frames import Query
 from raftlog.transport.client.watching import RESULT_KINDS, UNCHANGED
@@ -88,7 +89,7 @@ class ObservedNode(Node):
             failpoints=self.failpoints,
         )
         self._heartbeats.receive = partial(self._receive_heartbeats, self._heartbeats.receive)  # type: ignore[method-assign]
-        self.placer.receive = self.peers._on_report = partial(self._receive_report, self.placer.receive)  # type: ignore[method-assign]
+        self.peers._on_other_frame = partial(self._receive_report, self.peers._on_other_frame)
         self.read_witnessed = partial(self._count_witnessed, self.read_witnessed)
         self.poll = partial(self._observe_poll, self.poll)
         context.decisions.process_started(self._id)
@@ -105,16 +106,16 @@ class ObservedNode(Node):
 
     def core_of(self, group: GroupId) -> Raft:
         """Return the Raft core of an open group."""
-        return self._replicas[group].raft
+        return self.replicas[group].raft
 
     def applier_of(self, group: GroupId) -> Applier:
         """Return the applier of an open group."""
-        return self._replicas[group].applier
+        return self.replicas[group].applier
 
     @property
     def is_taking_snapshot(self) -> bool:
         """Whether a snapshot of any group is being taken."""
-        return any(replica.snapshot_schedule.progress.writing for replica in self._replicas.values())
+        return any(replica.snapshot_schedule.progress.writing for replica in self.replicas.values())
 
     def stop_reporting(self) -> None:
         """Stop all reports to the checkers, because the process is dead."""
@@ -161,7 +162,7 @@ class ObservedNode(Node):
         done: Callable[[Result], None],
     ) -> bool:
         """Check that a held poll gets a result only while the replica's state may be passed on (F7)."""
-        if (replica := self._replicas.get(group)) is None:
+        if (replica := self.replicas.get(group)) is None:
             return poll(group, query, caller, done)
         fence, trace = replica.raft.state.fence, self._context.trace
 
@@ -188,13 +189,13 @@ class ObservedNode(Node):
             self._context, self._context.groups[group], self._id, self.core_of(group), self._integrity
         )
         observer.silent = self._silent
-        observer.is_void = partial(runs_in_a_later_library, self._replicas[group])
-        observer.gate = GateCheck(self._context, self._name, self._replicas[group])
+        observer.is_void = partial(runs_in_a_later_library, self.replicas[group])
+        observer.gate = GateCheck(self._context, self._name, self.replicas[group])
         observer.start()
         self._on_open(group)
-        deployer = self._replicas[group].deployer
+        deployer = deployer_of(self.replicas[group])
         deployer.on_applied = partial(self._report_applied, self.applier_of(group), deployer.on_applied)  # type: ignore[method-assign]
-        state = self._replicas[group].state
+        state = self.replicas[group].state
         schedule, replay = state.snapshot_schedule, state.replay
         schedule.adopt = partial(self._report_stored_replay, group, schedule.adopt)  # type: ignore[method-assign]
         replay.add_notice = partial(self._report_notice, group, replay.add_notice)  # type: ignore[method-assign]
@@ -212,7 +213,7 @@ class ObservedNode(Node):
     def _report_stored_replay(
         self, group: GroupId, adopt: Callable[[Manifest], None], manifest: Manifest
     ) -> None:
-        standby = self._replicas[group].deployer.standby
+        standby = deployer_of(self.replicas[group]).standby
         if standby is not None and (replay := standby._replay) is not None and not self._silent:
             if standby.crossing is not None and self.core_of(group).leads:
                 self._context.trace.count("event/crossing-led-by-standby")
@@ -242,7 +243,7 @@ class ObservedNode(Node):
 
     async def close_group(self, group: GroupId) -> None:
         observer = self._observers[group]
-        observer.has_failed = self._replicas[group].has_ended
+        observer.has_failed = self.replicas[group].has_ended
         observer.observe()
         await super().close_group(group)
         observer.observe()  # a write that ends meanwhile may commit entries, which an archiver then copies
@@ -265,11 +266,11 @@ class ObservedNode(Node):
 
     def _receive_report(
         self,
-        receive: Callable[[NodeId, ReportRequest | NodeReport], None],
+        receive: Callable[[NodeId, Frame], None],
         peer: NodeId,
-        frame: ReportRequest | NodeReport,
+        frame: Frame,
     ) -> None:
-        if not self._silent:
+        if not self._silent and isinstance(frame, ReportRequest | NodeReport):
             self._report_lists(self.machines.listed)
             if isinstance(frame, NodeReport):
                 self._context.decisions.reported(self._id, peer, frame)
@@ -303,14 +304,14 @@ class ObservedNode(Node):
     def _rows(self, numbers: Sequence[int]) -> Iterator[tuple[GroupId, Term, int]]:
         """Yield the (group, term, round) triples of a coalesced heartbeat, for the groups that this node runs."""
         for group, term, round in zip(numbers[::3], numbers[1::3], numbers[2::3], strict=True):
-            if group in self._replicas:
+            if group in self.replicas:
                 yield GroupId(group), term, round
 
     def _run_round(self, longest: Micros) -> None:
         super()._run_round(longest)
         if self._silent:
             return
-        for group, replica in self._replicas.items():
+        for group, replica in self.replicas.items():
             self._observers[group].has_failed = replica.has_ended
             self._observers[group].observe()
         self._report_lists(self.machines.listed)

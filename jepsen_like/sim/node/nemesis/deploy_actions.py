@@ -16,7 +16,7 @@ from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.deployment import Stage
 from raftlog.core.ids import Micros
-from raftlog.node.deploying.deployer import Deployer
+from raftlog.deploy.deployer import Deployer, deployer_of
 
 _EDIT, _NEXT_VERSION = 1, 2
 """The bits of a class's index in a combined plan."""
@@ -186,7 +186,7 @@ class DeployOperator:
         hosts = {host.node_name: host for host in self._world.hosts}
         for node in filter(None, (host.node for host in self._world.hosts)):
             for group in node.groups():
-                remedy = _REMEDY.search(node.replica(group).deployer.problem)
+                remedy = _REMEDY.search(deployer_of(node.replica(group)).problem)
                 if remedy and not remedy[1] and remedy[2] in hosts:
                     return hosts[remedy[2]], self._world.groups[group]
         return None
@@ -227,7 +227,7 @@ class DeployOperator:
     def _deployers(self) -> Iterator[tuple[Host, Deployer]]:
         for host in self._world.hosts:
             if (node := host.node) is not None:
-                yield from ((host, node.replica(group).deployer) for group in node.groups())
+                yield from ((host, deployer_of(node.replica(group))) for group in node.groups())
 
     def _watch_steps(self, fault: Deploy) -> None:
         world = self._world

@@ -18,7 +18,7 @@ from jepsen_like.sim.verdict import Violation
 from raftlog.admin import StatusReply
 from raftlog.admin.members.discovery import LINGER_SECONDS
 from raftlog.admin.members.succession import ALIVE_TIMEOUTS, GONE_TIMEOUTS
-from raftlog.admin.redundancy import NoSuchNode, Redundancy, wait_for_verdict
+from raftlog.admin.reports.redundancy import NoSuchNode, Redundancy, wait_for_verdict
 from raftlog.testing.network import NetworkConditions
 
 _POLL_SECONDS = 0.1

@@ -19,6 +19,7 @@ from raftlog.core.message import Heartbeat
 from raftlog.core.placement import Placement
 from raftlog.core.settings import MAX_VOTE_SPAN
 from raftlog.machine.call_errors import CallError
+from raftlog.shards.extension import Shards
 
 
 class Scenario:
@@ -207,7 +208,7 @@ class Scenario:
 
         def is_settled() -> bool:
             listed, leader = self._world.listed, self._world.leader()
-            status = leader.node.placer.status if leader and leader.node else None
+            status = leader.node.extension(Shards).placer.status if leader and leader.node else None
             if status is None or listed.policy.draining:
                 return False
             return status.is_settled and status.list_changes == listed.changes

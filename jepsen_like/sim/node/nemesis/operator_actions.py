@@ -18,15 +18,16 @@ from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.node.hosts.observed_node import ObservedNode
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
-from raftlog.admin.backup.format import BackupRefused
-from raftlog.admin.backup.online import Backup, BackupOptions, CannotBackUp, back_up
-from raftlog.admin.backup.reader import check_backup
 from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
 from raftlog.core.membership_change import ImpossibleChange, next_membership
 from raftlog.core.ready import ChangeRefused, TransferBegun
 from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.machine.call_errors import CallFailed, CallUnknown
+from raftlog.recovery.backup.format import BackupRefused
+from raftlog.recovery.backup.online import Backup, BackupOptions, CannotBackUp, back_up
+from raftlog.recovery.backup.reader import check_backup
 from raftlog.server.admin_service import _why_still_needed
+from raftlog.shards.extension import Shards
 
 _RETRY: Micros = 300_000
 
@@ -232,7 +233,7 @@ class GroupChanges:
                     stack.callback(self._placing.subtract, [fault.name])
                 classes = classes_for(world.plan)[fault.machine]
                 is_reused = bool(self._named(fault.name))
-                add = partial(node.placer.add, shards=fault.shards, replicas=fault.replicas)
+                add = partial(node.extension(Shards).placer.add, shards=fault.shards, replicas=fault.replicas)
                 group = await (add if fault.replicas else node.machines.add)(
                     fault.name, fault.machine, classes[min(host.class_index, len(classes) - 1)]
                 )

@@ -13,6 +13,7 @@ from raftlog.core.ids import Micros, NodeId
 from raftlog.core.placement import PlacementChange
 from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.machine.call_errors import CallError
+from raftlog.shards.extension import Shards
 
 _POLL: Micros = 100_000
 
@@ -129,7 +130,7 @@ class PlacementOperator:
     async def _request(self, node: ObservedNode, change: PlacementChange) -> None:
         node.group_requests += 1
         with suppress(CallError, MachineNotChanged):
-            await node.placer.change(change)
+            await node.extension(Shards).placer.change(change)
         node.group_requests -= 1
         if self._busy is node:
             self._busy = None

@@ -19,6 +19,7 @@ from raftlog.core.ids import GroupId, Micros
 from raftlog.core.split import KEEP_PARENTS, Split
 from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.machine.call_errors import CallError
+from raftlog.shards.extension import Shards
 
 _REQUEST_POLL: Micros = 200_000
 _STEP_POLL: Micros = 8_000
@@ -70,7 +71,11 @@ class SplitOperator:
             # By default, five voters would all store every child, which could then neither move nor be drained.
             is_placed = any(group.placement for group in listed.groups_of(NAME))
             replicas = 0 if is_placed or len(self._world.first.membership.voters) < 5 else 3
-            self._send(lambda node: node.splits.begin(NAME, shards, replicas=replicas, keep_parents=keep))
+            self._send(
+                lambda node: node.extension(Shards).splits.begin(
+                    NAME, shards, replicas=replicas, keep_parents=keep
+                )
+            )
 
     def _send(self, request: Callable[[ObservedNode], Coroutine[object, object, object]]) -> None:
         async def run(node: ObservedNode) -> None:
@@ -140,7 +145,7 @@ class SplitOperator:
         world, names, span = self._world, tuple(host.name for host in victims), fault.span
         match fault.how:
             case "cancel":
-                self._send(lambda node: node.splits.cancel(NAME))
+                self._send(lambda node: node.extension(Shards).splits.cancel(NAME))
             case "backup":
                 self._inject(faults.NewCluster(at=0, source="backup"))
             case "restore-point":

@@ -13,6 +13,7 @@ from jepsen_like.sim.node.world import World
 from raftlog.core.ids import Micros
 from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.machine.call_errors import CallError
+from raftlog.shards.extension import Shards
 from statemachines.topics.record_group import RecordGroup
 
 _REQUEST_POLL: Micros = 200_000
@@ -48,7 +49,9 @@ class SpreadOperator:
         async def attach(node: ObservedNode) -> None:
             node.group_requests += 1
             with suppress(CallError, MachineNotChanged):
-                await node.placer.attach(fault.name, RECORD_GROUP, RecordGroup, fault.shards)
+                await node.extension(Shards).placer.attach(
+                    fault.name, RECORD_GROUP, RecordGroup, fault.shards
+                )
             node.group_requests -= 1
 
         world = self._world

@@ -8,8 +8,8 @@ from typing import TypeAlias
 from jepsen_like.sim.machines.topics import decode_keys
 from jepsen_like.sim.verdict import Violation
 from raftlog.core.ids import Micros
-from statemachines.topics.batch import batches
 from statemachines.topics.kafka.schema import Message
+from statemachines.topics.partitions.batch import batches
 from statemachines.topics.transactions import TopicPartition
 
 Location: TypeAlias = tuple[TopicPartition, int]

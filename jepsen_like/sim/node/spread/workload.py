@@ -21,9 +21,9 @@ from jepsen_like.sim.verdict import Violation
 from raftlog.core.ids import Micros
 from raftlog.machine.state_machine import StateMachine
 from statemachines.topics import Topics
-from statemachines.topics.batch import batches
 from statemachines.topics.errors import Code
 from statemachines.topics.kafka.schema import Message
+from statemachines.topics.partitions.batch import batches
 from statemachines.topics.settings import SPREAD
 from statemachines.topics.transactions import TopicPartition
 

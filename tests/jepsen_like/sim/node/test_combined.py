@@ -25,15 +25,15 @@ from jepsen_like.sim.swarm.features import (
 )
 from raftlog import Context
 from raftlog.client.engine import blocking_attempts
+from raftlog.deploy.standby import Standby
 from raftlog.machine.builtin.outbox import Outbox
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.sandbox import calls
 from raftlog.machine.tracking.commit import Commit
 from raftlog.machine.tracking.undo_log import UndoLog
-from raftlog.node.deploying.standby import Standby
-from statemachines.kv.history import History
-from statemachines.topics.compaction import Compactor
-from statemachines.topics.partition import Partition
+from statemachines.kv.state.history import History
+from statemachines.topics.partitions.compaction import Compactor
+from statemachines.topics.partitions.partition import Partition
 from tests.jepsen_like.sim.node.plan_builders import deposed_leader_plan
 
 

@@ -9,8 +9,8 @@ from jepsen_like.sim.node import run
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.swarm import draw
 from jepsen_like.sim.swarm.plans import OLD_LEVELS
+from raftlog.deploy.deployer import Deployer
 from raftlog.node.calls.proposals import ProposalQueue
-from raftlog.node.deploying.deployer import Deployer
 from raftlog.node.state.level_gate import LevelGate
 from tests.jepsen_like.sim.node.plan_builders import SECOND, plan
 

@@ -9,7 +9,7 @@ from raftlog.admin.bootstrap import HalfInitialised, InitialCluster, initialise
 from raftlog.admin.members import commands
 from raftlog.admin.members.discovery import MajorityWiped
 from raftlog.admin.members.succession import GONE_TIMEOUTS
-from raftlog.admin.status import cluster_problem, cluster_statuses, cluster_warnings
+from raftlog.admin.reports.status import cluster_problem, cluster_statuses, cluster_warnings
 from raftlog.core.ids import META_GROUP
 from tests.support.healing import FIRST_THREE, LISTED, HealingCluster, healing_test
 from tests.support.polling import until

@@ -15,7 +15,7 @@ from raftlog import Machine, StateMachine, command, encode_call, query
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.checks.generate.values import CannotGenerate
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.serialization import encode_result, split_call
+from raftlog.machine.values.serialization import encode_result, split_call
 
 
 class Colour(Enum):

@@ -8,11 +8,17 @@ import pytest
 from rich.console import Console
 
 from raftlog.admin import Forbidden, GroupStatus, StatusReply, Unreachable
-from raftlog.admin.status import NodeStatuses, cluster_problem, cluster_warnings, node_values, settled_status
+from raftlog.admin.reports.status import (
+    NodeStatuses,
+    cluster_problem,
+    cluster_warnings,
+    node_values,
+    settled_status,
+)
 from raftlog.cli.commands.status import _problems, as_table
 from raftlog.client.cluster_file import FORMAT, ClusterFile, NodeEntry, reserve_ports
 from raftlog.pb.admin_pb2 import Can, ClockOffset, Member, PeerProgress
-from raftlog.server.build_info import runtime_versions
+from raftlog.server.runtime.build_info import runtime_versions
 from tests.support.processes import raftlog
 
 

@@ -24,7 +24,7 @@ from raftlog.testing.client_link import SimDialer
 from raftlog.testing.server import SimPorts
 from statemachines.kv import KeyValue
 from statemachines.sql import Sql
-from statemachines.sql.transaction_steps import Step, Transaction
+from statemachines.sql.transactions.transaction_steps import Step, Transaction
 from tests.raftlog.client.engine.support import OPTIONS, depose_unnoticed
 from tests.support.cluster import (
     client_of,

@@ -8,9 +8,9 @@ from raftlog.core.digests import have_same_results
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.faults import OtherCode, ReplayDiffers
 from raftlog.machine.calls import encode_call
-from raftlog.machine.dividing.children import Division
 from raftlog.machine.seal import SealAction, SealChange
-from tests.raftlog.node.deploying.support import ENVIRONMENT, Dearer, Till
+from raftlog.shards.dividing.children import Division
+from tests.raftlog.deploy.support import ENVIRONMENT, Dearer, Till
 from tests.support.codes import code_named
 from tests.support.logs import Log, feed, sessionless, snapshot
 

@@ -9,9 +9,9 @@ from raftlog.machine.calls import encode_call
 from raftlog.machine.method import command
 from raftlog.machine.result import Kind
 from raftlog.machine.saving.stream_format import FailedMigration, SnapshotRefused
-from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_machine import MALFORMED_VERSION
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.serialization import MachineRefused
 from statemachines.kv import KeyValue
 from tests.support.logs import Log, feed, sessionless, value_of
 

@@ -2,7 +2,8 @@
 
 import pytest
 
-from raftlog.machine.atomic import index_base, record_index, rows, transaction
+from raftlog.machine.atomic import transaction
+from raftlog.machine.atomic.records import index_base, record_index, rows
 
 
 @pytest.fixture(autouse=True)

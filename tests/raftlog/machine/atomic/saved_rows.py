@@ -1,7 +1,7 @@
 """Builds, changes, saves and loads the encoded rows of a table."""
 
-from raftlog.machine.atomic.record_file import TableFiles
-from raftlog.machine.atomic.rows import Rows
+from raftlog.machine.atomic.records.record_file import TableFiles
+from raftlog.machine.atomic.records.rows import Rows
 from raftlog.machine.atomic.table_stream import TableHead, read_saved, write_files
 
 

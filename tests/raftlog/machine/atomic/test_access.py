@@ -10,10 +10,10 @@ import pytest
 from raftlog import ByKey, Machine, Table, shard_of_key
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.atomic import limits
-from raftlog.machine.dividing.children import Division
-from raftlog.machine.dividing.workspace import Workspace
-from raftlog.machine.division import Owns, keep_keys, why_not_divisible
 from raftlog.machine.local_failure import LocalFailure
+from raftlog.machine.routing.division import Owns, keep_keys, why_not_divisible
+from raftlog.shards.dividing.children import Division
+from raftlog.shards.dividing.workspace import Workspace
 from tests.support.split_shop import Shop
 
 

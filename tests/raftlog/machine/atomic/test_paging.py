@@ -17,7 +17,7 @@ from pydantic import SecretStr
 from jepsen_like.sim.node.disks.table_files import damage_records
 from raftlog import Machine, Table
 from raftlog.machine.atomic.paging import PageQuery, TablePage
-from raftlog.machine.atomic.record_file import RecordFile
+from raftlog.machine.atomic.records.record_file import RecordFile
 from raftlog.machine.result import Kind
 
 

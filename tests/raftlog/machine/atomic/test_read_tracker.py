@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from raftlog import Machine, Table, command, encode_call, query
-from raftlog.machine.atomic import rows as rows_module
+from raftlog.machine.atomic.records import rows as rows_module
 from tests.support.logs import Replica, snapshot
 
 KEYS = ["", "a", "a\0", "aa", "ab", "b", "ba", "bb", "c", "é"]

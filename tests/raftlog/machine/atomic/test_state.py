@@ -13,6 +13,8 @@ import pytest
 
 from raftlog import Machine, Table
 from raftlog.core.deployment import Switch, encode_record
+from raftlog.deploy.taking_over import table_takeover
+from raftlog.deploy.taking_over.takeover import StateLost, Takeover
 from raftlog.extend import LocalFailure
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.class_versions import ClassVersions
@@ -20,11 +22,9 @@ from raftlog.machine.atomic.store import store_of
 from raftlog.machine.atomic.table_stream import MAGIC
 from raftlog.machine.code.stored_names import stored_names
 from raftlog.machine.saving.stream_format import SnapshotRefused
-from raftlog.machine.serialization import MachineRefused
-from raftlog.machine.taking_over import table_takeover
-from raftlog.machine.taking_over.takeover import StateLost, Takeover
 from raftlog.machine.tracking.containers import plain_class
-from tests.raftlog.machine.taking_over.support import CappedRow, NarrowerRow, Row, WiderRow
+from raftlog.machine.values.serialization import MachineRefused
+from tests.raftlog.deploy.taking_over.support import CappedRow, NarrowerRow, Row, WiderRow
 from tests.support.codes import code_named
 from tests.support.logs import Log, snapshot
 

@@ -16,12 +16,12 @@ from jepsen_like.sim.node.disks.table_files import damage_records
 from raftlog import ByKey, Context, Event, Machine, MachineError, MachineRefused, Table, command, query
 from raftlog.core.versions import COMMANDS_ARE_ATOMIC
 from raftlog.extend import LocalFailure
-from raftlog.machine.atomic import rows
-from raftlog.machine.atomic.record_file import RecordFile
+from raftlog.machine.atomic.records import rows
+from raftlog.machine.atomic.records.record_file import RecordFile
 from raftlog.machine.calls import decode_result, encode_call
-from raftlog.machine.division import attributes_marked
 from raftlog.machine.event import EventBuffer
 from raftlog.machine.result import Kind
+from raftlog.machine.routing.division import attributes_marked
 from statemachines.kv import KeyValue
 from tests.support.logs import snapshot
 

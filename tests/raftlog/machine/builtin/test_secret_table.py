@@ -1,15 +1,15 @@
 """The logged secret in a group's state, and in views of the log."""
 
-from raftlog.archive.reading.commands import CommandFilter, describe
 from raftlog.core.ids import ClusterId, GroupId
 from raftlog.core.versions import LOGS_SECRETS
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.builtin.secret_table import declaration_of, has_calls
 from raftlog.machine.builtin.timer_table import TICK
-from raftlog.machine.dividing.children import Division
 from raftlog.machine.result import Kind
 from raftlog.machine.seal import SEALED, SealAction, SealChange
+from raftlog.recovery.archive.reading.commands import CommandFilter, describe
 from raftlog.server.console.log_entries import entry_rows
+from raftlog.shards.dividing.children import Division
 from tests.support.logs import Log, Replica, snapshot
 from tests.support.split_points import Points
 

@@ -14,8 +14,8 @@ from raftlog.machine.builtin.sessions import EXPIRED, GONE, LOST, SessionLimits,
 from raftlog.machine.calls import encode_call
 from raftlog.machine.method import command
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.rollback import ROLLED_BACK
 from raftlog.machine.state_machine import SESSIONS, Context
+from raftlog.machine.tracking.rollback import ROLLED_BACK
 from raftlog.machine.typed_machine import Machine
 from tests.raftlog.machine.reference_sessions import SlowSession, SlowTable
 from tests.support.logs import Log, feed, numbered, open_session, opening, sessionless, value_of

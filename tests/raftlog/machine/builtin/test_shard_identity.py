@@ -7,11 +7,11 @@ from raftlog.core.ids import ClusterId, GroupId
 from raftlog.core.versions import CHECKS_SHARD_KEYS
 from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.builtin.shard_identity import SHARD_IDENTITY, ShardIdentity
-from raftlog.machine.dividing.children import Division
 from raftlog.machine.result import Kind
 from raftlog.machine.seal import SEALED, SealAction, SealChange
 from raftlog.machine.shard_key import ShardNumbers
 from raftlog.machine.state_machine import SESSIONS
+from raftlog.shards.dividing.children import Division
 from tests.support.logs import Replica, numbered, open_session, sessionless, snapshot
 from tests.support.split_bank import HERE, THERE
 from tests.support.split_points import Points, UnmarkedPoints

@@ -9,10 +9,10 @@ from itertools import count
 import pytest
 
 from raftlog.core.deployment import Code, short_name
+from raftlog.deploy.old_code.stored_codes import StoredCodes
 from raftlog.machine.code.installed import libraries_of
 from raftlog.machine.code.sources import sources_of
 from raftlog.past.levels import RELEASE_0_6
-from raftlog.upgrade.stored_codes import StoredCodes
 from tests.raftlog.machine.code.releases import MACHINE, install, running_in
 
 

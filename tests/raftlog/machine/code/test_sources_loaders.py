@@ -14,6 +14,7 @@ import pytest
 
 from raftlog import Machine, command
 from raftlog.core.deployment import Code
+from raftlog.deploy.old_code.source_store import CodeUnusable, SourceStore, load_stored_class
 from raftlog.machine.code.dependencies import environment_of
 from raftlog.machine.code.protection import why_unidentified
 from raftlog.machine.code.sources import (
@@ -25,7 +26,6 @@ from raftlog.machine.code.sources import (
     pinned_imports,
     sources_of,
 )
-from raftlog.upgrade.source_store import CodeUnusable, SourceStore, load_stored_class
 from statemachines.kv import KeyValue
 from tests.raftlog.machine.code.releases import install, running_in
 
@@ -74,7 +74,7 @@ def unimported(monkeypatch):
     """Begin like a process that has imported none of the names of `LAYOUTS`, and end the pins of stored classes."""
     for name in [name for name in sys.modules if name.startswith(("statemachines", "mailbox", "colorsys"))]:
         monkeypatch.delitem(sys.modules, name)
-    monkeypatch.setattr("raftlog.upgrade.source_store.pin_for_good", pin)
+    monkeypatch.setattr("raftlog.deploy.old_code.source_store.pin_for_good", pin)
 
 
 def release(home: Path, module: str, fees: str, pack: Callable[[Files, Path], Files], fee: int) -> Path:

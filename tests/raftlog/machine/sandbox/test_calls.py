@@ -14,7 +14,7 @@ import pytest
 from raftlog import Context, Machine, MachineRefused, StateMachine, command, encode_call
 from raftlog.core.versions import SANDBOXES_COMMANDS, Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.class_check import check_class
+from raftlog.machine.guards.class_check import check_class
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.sandbox.calls import sandbox_of
 from statemachines.kv import KeyValue

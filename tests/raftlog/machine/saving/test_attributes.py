@@ -18,12 +18,12 @@ from sortedcontainers import SortedDict, SortedList
 
 from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL, Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.class_check import check_class
 from raftlog.machine.applying.snapshot_check import verify_snapshot
+from raftlog.machine.guards.class_check import check_class
 from raftlog.machine.saving.stream_format import SnapshotRefused
-from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.tracking.containers import plain_class
 from raftlog.machine.typed_machine import Machine
+from raftlog.machine.values.serialization import MachineRefused
 
 EAST = dt.timezone(dt.timedelta(hours=2))
 IN_BERLIN = dt.datetime(2026, 1, 2, tzinfo=zoneinfo.ZoneInfo("Europe/Berlin"))

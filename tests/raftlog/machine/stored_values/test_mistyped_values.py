@@ -9,11 +9,11 @@ from pydantic import BaseModel
 
 from raftlog import Machine, Table
 from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL, REPAIRS_FIELDS
+from raftlog.deploy.taking_over.losses import StateLost
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.saving.stream_format import SnapshotRefused
-from raftlog.machine.taking_over.losses import StateLost
 from statemachines.kv import KeyValue
-from tests.raftlog.machine.taking_over.support import Row, WiderRow, deployed, shop, take_over
+from tests.raftlog.deploy.taking_over.support import Row, WiderRow, deployed, shop, take_over
 from tests.support.codes import code_named
 from tests.support.logs import Log, snapshot
 

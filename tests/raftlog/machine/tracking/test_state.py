@@ -29,9 +29,9 @@ from raftlog import (
 )
 from raftlog.core.versions import COMMANDS_ARE_ATOMIC, Versions
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.applying.class_check import check_class
 from raftlog.machine.applying.faults import CallInterrupted
 from raftlog.machine.builtin.sessions import Sessions
+from raftlog.machine.guards.class_check import check_class
 from raftlog.machine.result import Kind
 from raftlog.machine.state_machine import SESSIONS
 from raftlog.machine.tracking.state import tracked_state

@@ -18,7 +18,7 @@ from pydantic import (
 
 from raftlog import Context, encode_call
 from raftlog.extend import decode_result
-from raftlog.machine.json_calls import read_arguments
+from raftlog.machine.as_json.json_calls import read_arguments
 from tests.raftlog.machine.values.support import Types, machine_for
 from tests.support.logs import snapshot
 

@@ -8,7 +8,7 @@ import pytest
 from raftlog import Machine, Table, command, encode_call
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.values.cache_costs import CacheCosts
-from raftlog.node.conditions import Notice
+from raftlog.node.reporting.conditions import Notice
 from tests.support.cluster import leader_of, run_cluster, wait_for_leader, wait_for_log_line
 from tests.support.logs import Log, sessionless
 

@@ -12,11 +12,11 @@ import pytest
 from raftlog import Context, Kind, Machine, MachineError, Result, command, encode_call
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.extend import decode_result
-from raftlog.machine.command_catalog import decode_catalog, encode_catalog, unknown_part
+from raftlog.machine.as_json.json_calls import arguments_form, read_arguments
+from raftlog.machine.as_json.json_form import Components, form_of
 from raftlog.machine.event import EventBuffer
 from raftlog.machine.invalid_defaults import lenient_decoder
-from raftlog.machine.json_calls import arguments_form, read_arguments
-from raftlog.machine.json_form import Components, form_of
+from raftlog.machine.releases.command_catalog import decode_catalog, encode_catalog, unknown_part
 from raftlog.server.console.machine_page import forms_of
 from tests.raftlog.machine.values.support import Types, exact, machine_for
 from tests.support import ROOT

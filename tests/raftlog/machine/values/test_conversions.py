@@ -27,22 +27,22 @@ from raftlog import (
     encode_call,
     query,
 )
-from raftlog.checks.release.old_clients import check_old_subscribers
 from raftlog.core.deployment import Deployment
 from raftlog.core.versions import LEVEL
-from raftlog.machine.call_history import call_history
+from raftlog.deploy.checks.release.old_clients import check_old_subscribers
+from raftlog.deploy.taking_over.takeover import StateLost
+from raftlog.machine.as_json.json_calls import read_arguments, result_form
 from raftlog.machine.call_layout import compare, outline_of, why_misread
-from raftlog.machine.call_signatures import why_outputs_differ
 from raftlog.machine.errors import encode_error
-from raftlog.machine.json_calls import read_arguments, result_form
 from raftlog.machine.local_failure import CallInterrupted, LocalFailure
+from raftlog.machine.releases.call_history import call_history
+from raftlog.machine.releases.call_signatures import why_outputs_differ
 from raftlog.machine.saving.stream_format import SnapshotRefused
-from raftlog.machine.serialization import MachineRefused
 from raftlog.machine.state_kinds import unwrapped_machine
-from raftlog.machine.taking_over.takeover import StateLost
 from raftlog.machine.values.codec import RESULTS, STATE, decoder, own_encoder
+from raftlog.machine.values.serialization import MachineRefused
 from raftlog.machine.values.type_tree import type_tree
-from tests.raftlog.machine.taking_over.support import NarrowerRow, Row, deployed, shop, take_over
+from tests.raftlog.deploy.taking_over.support import NarrowerRow, Row, deployed, shop, take_over
 from tests.support.codes import code_named
 from tests.support.logs import Log
 

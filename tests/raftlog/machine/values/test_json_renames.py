@@ -6,7 +6,7 @@ import pydantic
 import pytest
 
 from raftlog import RenamedFrom
-from raftlog.machine.json_form import form_of
+from raftlog.machine.as_json.json_form import form_of
 from raftlog.machine.values.json_renames import without_former_keys
 from raftlog.machine.values.validation import InvalidValue
 

@@ -25,7 +25,7 @@ from raftlog import InvalidArgument, Kind, Result, encode_call
 from raftlog.checks.call_source import call_source
 from raftlog.checks.generate.calls import CallGenerator
 from raftlog.extend import decode_result
-from raftlog.machine.json_form import BadJson
+from raftlog.machine.as_json.json_form import BadJson
 from raftlog.server.console.machine_page import _arguments, forms_of
 from raftlog.server.console.page import ConsolePage
 from tests.raftlog.machine.values.conversions import (

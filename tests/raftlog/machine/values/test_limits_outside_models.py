@@ -34,7 +34,7 @@ from pydantic import (
 
 from raftlog import InvalidArgument, Machine, MachineRefused, check_machine, command, encode_call
 from raftlog.checks.generate.calls import CallGenerator
-from raftlog.machine.json_form import BadJson
+from raftlog.machine.as_json.json_form import BadJson
 from tests.raftlog.machine.values.conversions import (
     PLAIN,
     Cents,

@@ -12,9 +12,9 @@ import pytest
 from raftlog import CheckFailed, Context, Event, Machine, check_machine, command, encode_call, query
 from raftlog.core.versions import Versions
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.as_json.json_calls import read_arguments
+from raftlog.machine.as_json.json_form import BadJson
 from raftlog.machine.calls import decode_result
-from raftlog.machine.json_calls import read_arguments
-from raftlog.machine.json_form import BadJson
 from tests.support.logs import Log, sessionless
 
 T = TypeVar("T")

@@ -20,16 +20,16 @@ from raftlog import (
     command,
 )
 from raftlog.core.versions import LEVEL
-from raftlog.machine.division import attributes_marked
-from raftlog.machine.json_calls import error_fields, read_words
-from raftlog.machine.json_form import BadJson, Components, form_of
-from raftlog.machine.taking_over.takeover import StateLost
+from raftlog.deploy.taking_over.takeover import StateLost
+from raftlog.machine.as_json.json_calls import error_fields, read_words
+from raftlog.machine.as_json.json_form import BadJson, Components, form_of
+from raftlog.machine.routing.division import attributes_marked
 from raftlog.machine.values.codec import STATE, decoder, own_encoder
 from raftlog.machine.values.type_tree import UnsupportedType, is_native, type_tree
 from raftlog.past.levels import RELEASE_0_6
 from statemachines.kv import KeyValue
-from tests.raftlog.machine.taking_over.support import deployed, shop, take_over
-from tests.raftlog.node.deploying.release_pairs import release_pair
+from tests.raftlog.deploy.release_pairs import release_pair
+from tests.raftlog.deploy.taking_over.support import deployed, shop, take_over
 from tests.support.logs import Log, Replica, snapshot
 
 Cost = Annotated[int, RenamedFrom("price")]

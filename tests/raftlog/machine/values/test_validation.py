@@ -21,10 +21,10 @@ from raftlog.checks.generate.calls import CallGenerator
 from raftlog.extend import decode_result
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.snapshot_check import live_difference
+from raftlog.machine.as_json.json_calls import read_arguments
+from raftlog.machine.as_json.json_form import BadJson, form_of
 from raftlog.machine.builtin.idempotency import key_fields
-from raftlog.machine.json_calls import read_arguments
-from raftlog.machine.json_form import BadJson, form_of
-from raftlog.machine.serialization import approximate_size
+from raftlog.machine.values.serialization import approximate_size
 from tests.raftlog.machine.values.support import machine_for
 from tests.support.logs import snapshot
 

@@ -11,11 +11,11 @@ from raftlog import Machine, Table, command, query
 from raftlog.admin import Refused
 from raftlog.core.versions import COMMANDS_ARE_ATOMIC
 from raftlog.extend import QuotaUsage
-from raftlog.machine.atomic.record_file import RecordFile
+from raftlog.machine.atomic.records.record_file import RecordFile
 from raftlog.machine.atomic.store import store_of
 from raftlog.machine.calls import encode_call
 from raftlog.machine.state_kinds import for_other_threads, manage
-from raftlog.node.conditions import Notice, Problem
+from raftlog.node.reporting.conditions import Notice, Problem
 from raftlog.testing.server import SimPorts
 from tests.raftlog.machine.atomic.conftest import _small_buffers  # noqa: F401
 from tests.support.cluster import (

@@ -25,7 +25,7 @@ async def test_c2_overwritten_proposal_is_refused(world: SimulatedCluster) -> No
     await wait_for_equal_counters(world, 1)
     led_before = next(host for host in world.hosts if host is not leader)
     status, proposed, given = node_of(led_before).status(), additions(5), Answers()
-    node_of(led_before)._replicas[META_GROUP].proposals._proposals.add(
+    node_of(led_before).replicas[META_GROUP].proposals._proposals.add(
         EntryId(status.term - 1, status.last + 1),
         proposed,
         split_into_batches(proposed, batch_size(proposed), given, None, 1 << 20),

@@ -27,7 +27,7 @@ async def test_lease_is_checked_after_the_read_arrives(world: SimulatedCluster) 
     """It comes in the middle of a turn, in which the process stood still: by now others may have elected a leader."""
 
     node, loop = node_of(await wait_for_leader(world)), sim_loop()
-    replica = node._replicas[META_GROUP]
+    replica = node.replicas[META_GROUP]
     propose, ask = replica.proposals.propose, replica.raft.read_index
     came: list[Micros] = []
     checked: list[Micros] = []

@@ -13,15 +13,15 @@ import pytest
 from raftlog import BadCommand, CallFailed, ConvertedFrom, Machine, command, encode_call, query
 from raftlog.client import Ok
 from raftlog.core.ids import META_GROUP
-from raftlog.machine.call_signatures import signatures_of
+from raftlog.machine.releases.call_signatures import signatures_of
 from raftlog.machine.result import Kind
-from raftlog.node.conditions import Notice
+from raftlog.node.reporting.conditions import Notice
 from raftlog.node.state.restorer import StateRestorer
 from raftlog.pb import client_pb2 as pb
 from raftlog.server.address import Address
 from raftlog.server.front_end.own_node import OwnNode
 from raftlog.server.services.unary import CallRefused, Code, answer_call
-from tests.raftlog.node.deploying.support import deployer_of, restart, wait_until_in_force
+from tests.raftlog.deploy.support import deployer_of, restart, wait_until_in_force
 from tests.support.cluster import client_of, followers_of, leader_of, machine_of, run_cluster
 from tests.support.logs import sessionless
 from tests.support.polling import until

@@ -11,9 +11,9 @@ from raftlog import CallFailed, encode_call
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.applying.command_runner import FAULT
 from raftlog.machine.atomic.read_tracker import TableReadTracker
-from raftlog.machine.leader_view import PATIENT_CALLER
+from raftlog.machine.optional.leader_view import PATIENT_CALLER
 from raftlog.machine.result import Kind, Result
-from raftlog.node import watch_memory
+from raftlog.node.applying import watch_memory
 from raftlog.node.calls import watch_budget, watches
 from raftlog.server.services import Service
 from raftlog.transport.client import watching

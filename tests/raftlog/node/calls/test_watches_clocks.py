@@ -9,7 +9,7 @@ import pytest
 from raftlog import Machine, Table, encode_call, query
 from raftlog.core.ids import META_GROUP
 from raftlog.extend import AnswerBeside, LogClock
-from raftlog.machine.leader_view import PATIENT_CALLER
+from raftlog.machine.optional.leader_view import PATIENT_CALLER
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.sandbox.queries import QueryScope, in_query_scope, query_time
 from raftlog.node.calls import watches

@@ -8,14 +8,14 @@ import pytest
 
 from raftlog import Client, MachineFault
 from raftlog.admin import Operator
-from raftlog.admin.backup.salvage import salvage
 from raftlog.core.entry import CommandId
 from raftlog.core.ids import META_GROUP, EntryId
+from raftlog.recovery.backup.salvage import salvage
 from raftlog.storage import LocalDisk
 from raftlog.storage.directory.skipped_commands import save_skipped
 from raftlog.util.clock import SystemClock
-from tests.raftlog.admin.backup.sim_nodes import offline_node_of
 from tests.raftlog.node.replay.machines import OldToll, Toll
+from tests.raftlog.recovery.backup.sim_nodes import offline_node_of
 from tests.support.servers import member
 
 pytestmark = pytest.mark.real

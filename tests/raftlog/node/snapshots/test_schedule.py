@@ -101,7 +101,7 @@ async def test_state_replaced_during_cleanup_does_not_block_snapshots(
     for _ in range(3):
         await add(world, 60)
         await asyncio.sleep(1)  # the next one is not due earlier
-    snapshotting = host.node._replicas[META_GROUP].snapshot_schedule
+    snapshotting = host.node.replicas[META_GROUP].snapshot_schedule
     host.disk.hold("read")
     freeing = asyncio.get_running_loop().create_task(snapshotting.free_space())
     await asyncio.sleep(0.1)
@@ -158,7 +158,7 @@ async def test_snapshot_follows_soon_after_a_doubt_about_the_state(
     async def confirmed() -> bool:
         return answers.pop(0)
 
-    monkeypatch.setattr(host.node._replicas[META_GROUP].snapshot_schedule, "_confirmed", confirmed)
+    monkeypatch.setattr(host.node.replicas[META_GROUP].snapshot_schedule, "_confirmed", confirmed)
     await add(world, 60)
     await asyncio.sleep(3)
     assert snapshot_ids(host)

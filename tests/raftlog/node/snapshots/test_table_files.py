@@ -13,44 +13,44 @@ import pytest
 
 from jepsen_like.sim.node.disks.table_files import damage_records
 from raftlog import ByKey, Context, Machine, Table, TableLimitExceeded, command, query
-from raftlog.admin.backup.offline_node import read_offline_node
-from raftlog.admin.backup.online import BackupOptions
-from raftlog.admin.backup.reader import check_backup
-from raftlog.admin.backup.restore import restore
 from raftlog.admin.snapshots import take_snapshot
 from raftlog.archive import Archive
 from raftlog.cli.commands.serve import _exit_error
 from raftlog.cli.exit_codes import Exit
 from raftlog.core.membership_change import AddLearner
+from raftlog.deploy.takeover_check import TakeoverCheck
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.atomic import derived_rows
-from raftlog.machine.atomic.record_file import RecordFile
+from raftlog.machine.atomic.records import derived_rows
+from raftlog.machine.atomic.records.record_file import RecordFile
 from raftlog.machine.atomic.store import store_of
-from raftlog.machine.dividing.children import Division
 from raftlog.machine.saving.stream_format import StreamReader
-from raftlog.node import table_space
 from raftlog.node.applying import table_watch
-from raftlog.node.conditions import Notice
-from raftlog.node.deploying.takeover_check import TakeoverCheck
 from raftlog.node.replay.file_readers import read_snapshot
+from raftlog.node.reporting.conditions import Notice
 from raftlog.node.snapshots import disk_pressure, row_exports
 from raftlog.node.snapshots.builders import ExportFailed
 from raftlog.node.snapshots.retention import Retention
-from raftlog.node.splitting import preparer
-from raftlog.node.splitting.follower import SplitFollower
+from raftlog.node.state import table_space
 from raftlog.node.state.replay_check import ReplayCheck
 from raftlog.past.levels import RELEASE_0_6
+from raftlog.recovery.backup.offline_node import read_offline_node
+from raftlog.recovery.backup.online import BackupOptions
+from raftlog.recovery.backup.reader import check_backup
+from raftlog.recovery.backup.restore import restore
 from raftlog.server.process import ServerFailed
+from raftlog.shards.dividing.children import Division
+from raftlog.shards.splitting import preparer
+from raftlog.shards.splitting.follower import SplitFollower
 from raftlog.storage import DiskError, DiskFull, StorageRefused
 from raftlog.storage.snapshots.spares import Spares, spare_of
 from raftlog.storage.wal.inspection import verify
 from raftlog.testing import determinism_guard
 from raftlog.testing.network import NetworkConditions
 from raftlog.testing.server import SimPorts
-from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
-from tests.raftlog.archive.sim_archivers import archiving, now
+from tests.raftlog.deploy.support import deployer_of, restart, wait_until_in_force, wait_until_ready
 from tests.raftlog.machine.atomic.conftest import _small_buffers  # noqa: F401
-from tests.raftlog.node.deploying.support import deployer_of, restart, wait_until_in_force, wait_until_ready
+from tests.raftlog.recovery.archive.sim_archivers import archiving, now
+from tests.raftlog.recovery.backup.sim_nodes import SimNodes, back_up_to
 from tests.support.cluster import (
     SimulatedCluster,
     as_member,
@@ -194,7 +194,7 @@ async def test_a_crossing_converts_only_the_rows_that_have_changed_since_the_las
     await restart(world, Wider, canary := follower_of(world))
     await call(world, Notes.edit, 0, 100, 2)
     await asyncio.sleep(3)
-    with patch("raftlog.machine.taking_over.table_takeover.convert_row", side_effect=AssertionError):
+    with patch("raftlog.deploy.taking_over.table_takeover.convert_row", side_effect=AssertionError):
         standby = deployer_of(canary).standby
         await standby._rehearse(standby._replay.helper.write(), standby._replay.index)
     await restart(world, Wider, *(host for host in world.hosts if host is not canary))

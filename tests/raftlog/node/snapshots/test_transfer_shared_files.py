@@ -112,6 +112,6 @@ async def test_failed_capture_costs_one_snapshot(world: SimulatedCluster, monkey
         await add(world, 120)
         await asyncio.sleep(5)
         assert newest(host) is None
-        assert "No space left" in host.node._replicas[META_GROUP].snapshot_schedule.progress.trouble
+        assert "No space left" in host.node.replicas[META_GROUP].snapshot_schedule.progress.trouble
     await asyncio.sleep(15)
     assert newest(host).shared

@@ -9,13 +9,13 @@ from typing import Annotated
 import pytest
 
 from raftlog import ByKey, Machine, command, query
-from raftlog.admin.backup.reader import check_backup
-from raftlog.admin.splits import plan_split
 from raftlog.core.entry import Command
 from raftlog.machine.calls import encode_call
+from raftlog.recovery.backup.reader import check_backup
+from raftlog.shards.admin.splits import plan_split
 from raftlog.testing.network import NetworkConditions
-from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
-from tests.raftlog.node.deploying.support import restart, wait_until_in_force
+from tests.raftlog.deploy.support import restart, wait_until_in_force
+from tests.raftlog.recovery.backup.sim_nodes import SimNodes, back_up_to
 from tests.support.cluster import (
     SimulatedCluster,
     client_of,

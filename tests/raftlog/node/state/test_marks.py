@@ -14,7 +14,7 @@ from raftlog.core.ids import META_GROUP
 from raftlog.core.membership_change import AddLearner
 from raftlog.machine.applying.state_parts import digest_for_mark
 from raftlog.node.state.marks import MARK_INTERVAL, Marks
-from tests.raftlog.node.deploying.support import ENVIRONMENT, own_fees, pay, till_test, wait_until_ready
+from tests.raftlog.deploy.support import ENVIRONMENT, own_fees, pay, till_test, wait_until_ready
 from tests.support.cluster import as_member, follower_of, leader_of, node_of, wait_for_equal_states
 from tests.support.codes import code_named
 from tests.support.fake_leader import FakeLeader

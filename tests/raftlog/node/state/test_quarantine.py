@@ -16,13 +16,14 @@ from raftlog.core.entry import Command
 from raftlog.core.ids import META_GROUP
 from raftlog.core.roles.follower import Follower
 from raftlog.core.state.fence import Fence
+from raftlog.deploy.deployer import deployer_of
 from raftlog.machine.calls import encode_call
 from raftlog.machine.event import Position
 from raftlog.machine.result import Kind, Result
 from raftlog.node import Node
-from raftlog.node.splitting.state_copier import StateCopier
 from raftlog.node.state.quarantine import Quarantine
-from raftlog.server.archive_service import ArchiveService
+from raftlog.recovery.archive_service import ArchiveService
+from raftlog.shards.splitting.state_copier import StateCopier
 from raftlog.storage.events import EventPortion
 from raftlog.testing.network import NetworkConditions
 from raftlog.transport.client.consistency import Level
@@ -145,7 +146,7 @@ async def test_answers_in_doubt_are_withheld(world: SimulatedCluster) -> None:
     node = wrong.node
     make_counters_fail(wrong)
     # Right after the first switch, the followers still seem to run other code.
-    while node.replica(META_GROUP).deployer.deployment is None:
+    while deployer_of(node.replica(META_GROUP)).deployment is None:
         await wait_until_applied_beyond(node.applied(META_GROUP), node)
     before = node.applied(META_GROUP)
     commands = [submit(node, add()) for _ in range(3)]
@@ -220,7 +221,7 @@ async def test_no_doubt_where_states_are_not_compared(world: SimulatedCluster) -
     away, other = (host for host in world.hosts if host is not leader)
     await away.crash()
     assert leader.node is not None
-    other.node._replicas[META_GROUP].applier.gate.origin = Origin(7, 7)
+    other.node.replicas[META_GROUP].applier.gate.origin = Origin(7, 7)
     await asyncio.sleep(2)
     async with asyncio.timeout(1):
         [failed] = await submit(leader.node, [Command(0, 0, 0, 1, 1, encode_call(Counters.stumble))]).wait()

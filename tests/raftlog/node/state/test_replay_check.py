@@ -7,17 +7,16 @@ from random import Random
 import pytest
 
 from raftlog.admin import Refused
-from raftlog.admin.backup.online import BackupOptions, back_up
-from raftlog.admin.backup.reader import check_backup
 from raftlog.admin.snapshots import take_snapshot
 from raftlog.core.ids import META_GROUP, GroupId
 from raftlog.core.versions import LEVEL
 from raftlog.machine.result import Kind
 from raftlog.node.snapshots.retention import Retention
 from raftlog.past.levels import RELEASE_0_4, RELEASE_0_5
+from raftlog.recovery.backup.online import BackupOptions, back_up
+from raftlog.recovery.backup.reader import check_backup
 from raftlog.storage.snapshots.store import HOLD_TIME
 from raftlog.testing.memory_store import MemoryStore
-from tests.raftlog.archive.sim_archivers import Archiver
 from tests.raftlog.node.state.support import (
     OUTSIDE,
     Till,
@@ -28,6 +27,7 @@ from tests.raftlog.node.state.support import (
     totals_served,
     warnings_of,
 )
+from tests.raftlog.recovery.archive.sim_archivers import Archiver
 from tests.support.cluster import (
     SMALL,
     cluster_test,

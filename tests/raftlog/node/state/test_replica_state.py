@@ -13,7 +13,7 @@ from raftlog.machine.event import BEGINNING
 from raftlog.node.state.marks import Marks
 from raftlog.node.state.replay_check import ReplayCheck
 from raftlog.node.state.standing import Standing
-from tests.raftlog.node.deploying.support import Paid, Till, own_fees, pay, till_test
+from tests.raftlog.deploy.support import Paid, Till, own_fees, pay, till_test
 from tests.support.cluster import as_member, call, client_of, leader_of, node_of
 from tests.support.polling import until
 

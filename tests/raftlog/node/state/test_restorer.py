@@ -50,7 +50,7 @@ restoring_test = simulated(run_scenario, provided=1)
 
 
 def replica_of(host: Host) -> Replica:
-    return node_of(host)._replicas[META_GROUP]
+    return node_of(host).replicas[META_GROUP]
 
 
 def snapshots_of(host: Host) -> list[Manifest]:

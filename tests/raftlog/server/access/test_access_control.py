@@ -11,10 +11,10 @@ import msgspec
 import pytest
 
 from raftlog import NOW, CallFailed, Kind, SubscriptionRefused, command, encode_call
+from raftlog.machine.as_json.json_calls import arguments_form
 from raftlog.machine.atomic.paging import PageQuery
 from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.builtin.timer_table import Timers
-from raftlog.machine.json_calls import arguments_form
 from raftlog.machine.state_machine import GROUPS, MACHINE, SESSIONS, TIMERS
 from raftlog.machine.typed_machine import machine_methods
 from raftlog.pb import client_pb2 as pb

@@ -8,7 +8,6 @@ import grpc
 import pytest
 
 from raftlog.admin import Forbidden, Operator
-from raftlog.admin.backup.online import BackupOptions, CannotBackUp, back_up
 from raftlog.admin.bootstrap import CannotInitialise, InitialCluster, initialise, until_serving
 from raftlog.admin.certificates import Authority
 from raftlog.admin.members import Members
@@ -18,6 +17,7 @@ from raftlog.client.cluster_file import reserve_ports
 from raftlog.client.subscription import SubscriptionRefused
 from raftlog.core.ids import ClusterId
 from raftlog.machine.call_errors import CallFailed
+from raftlog.recovery.backup.online import BackupOptions, CannotBackUp, back_up
 from raftlog.server import Address, BadOptions, Server
 from raftlog.server.access import AccessRole, BadAccessList, fingerprint
 from raftlog.transport.client.grpc_link import UnaryCallFailed

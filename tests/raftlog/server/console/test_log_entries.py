@@ -4,8 +4,8 @@ from raftlog.core.deployment import MARK, Code, Record, Switch, encode_record, e
 from raftlog.core.entry import COMPARE, NEW_HISTORY, Command, EntryKind, create_entry, encode_commands
 from raftlog.core.ids import EntryId
 from raftlog.machine.builtin.tables import TABLES
-from raftlog.machine.serialization import encode_result
 from raftlog.machine.typed_machine import machine_methods
+from raftlog.machine.values.serialization import encode_result
 from raftlog.server.console.log_entries import entry_rows
 from statemachines.kv import KeyValue
 

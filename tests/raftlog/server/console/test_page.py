@@ -7,8 +7,8 @@ import pytest
 
 from raftlog import Kind, MachineError, Result, encode_call
 from raftlog.admin import GroupStatus, StatusReply, Unreachable
-from raftlog.admin.group_view import group_views
-from raftlog.admin.redundancy import Redundancy
+from raftlog.admin.reports.group_view import group_views
+from raftlog.admin.reports.redundancy import Redundancy
 from raftlog.core.entry import Command
 from raftlog.machine.state_machine import MACHINE
 from raftlog.pb.admin_pb2 import PeerProgress

@@ -1,7 +1,7 @@
 """The plots mark each election and each deployment once."""
 
 from raftlog.admin import GroupStatus, StatusReply
-from raftlog.admin.group_view import group_views
+from raftlog.admin.reports.group_view import group_views
 from raftlog.server.console.plot_marks import PlotMarks
 
 

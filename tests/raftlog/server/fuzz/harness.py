@@ -24,6 +24,7 @@ from raftlog.machine.result import Kind
 from raftlog.machine.seal import SEALED
 from raftlog.machine.state_machine import SESSIONS
 from raftlog.server import Address, Server
+from raftlog.shards.extension import Shards
 from raftlog.transport.tls import TlsFiles
 from raftlog.util.event_loop import future_of_callback
 from statemachines.kv import KeyValue
@@ -103,7 +104,9 @@ class Target:
         for name, kind in on_all_nodes.items():
             await node.machines.add(name, f"{kind.__module__}:{kind.__name__}", kind)
         for name, kind in sharded.items():
-            await node.placer.add(name, f"{kind.__module__}:{kind.__name__}", kind, shards=2, replicas=1)
+            await node.extension(Shards).placer.add(
+                name, f"{kind.__module__}:{kind.__name__}", kind, shards=2, replicas=1
+            )
         await self.until_serving()
 
     async def until_serving(self) -> None:

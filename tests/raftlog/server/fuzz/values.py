@@ -13,9 +13,9 @@ import msgspec
 from msgspec import inspect as types
 
 from raftlog.machine.typed_machine import machine_methods
-from statemachines.topics.batch import Batch, with_records
-from statemachines.topics.compression import compress
-from statemachines.topics.records import encode_varint
+from statemachines.topics.partitions.batch import Batch, with_records
+from statemachines.topics.partitions.compression import compress
+from statemachines.topics.partitions.records import encode_varint
 
 EDGES = sorted(
     {

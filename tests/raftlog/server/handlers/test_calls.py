@@ -8,7 +8,7 @@ import pydantic
 import pytest
 
 from raftlog import BadCommand, Context, ConvertedFrom, Delivery, Event, Machine, command, handler
-from tests.raftlog.node.deploying.support import deployer_of, restart, wait_until_in_force
+from tests.raftlog.deploy.support import deployer_of, restart, wait_until_in_force
 from tests.support.cluster import client_of, followers_of, leader_of, machine_of, run_cluster
 from tests.support.polling import until
 

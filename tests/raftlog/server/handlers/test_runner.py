@@ -10,10 +10,8 @@ import pytest
 
 from jepsen_like import SimulationFailed, simulate
 from raftlog import CallFailed
-from raftlog.admin.backup.reader import check_backup
-from raftlog.admin.backup.restore import restore
-from raftlog.admin.handlers import describe_handlers, known_handlers, unreported_groups
-from raftlog.admin.status import cluster_warnings
+from raftlog.admin.reports.handlers import describe_handlers, known_handlers, unreported_groups
+from raftlog.admin.reports.status import cluster_warnings
 from raftlog.core.ids import ClusterId
 from raftlog.core.raft import Raft
 from raftlog.core.ready import NoSpace
@@ -21,10 +19,12 @@ from raftlog.machine.builtin import idempotency
 from raftlog.machine.builtin.outbox import Outbox
 from raftlog.machine.event import Position
 from raftlog.machine.state_machine import OUTBOX
+from raftlog.recovery.backup.reader import check_backup
+from raftlog.recovery.backup.restore import restore
 from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.testing.network import NetworkConditions
 from statemachines.kv import KeyValue
-from tests.raftlog.admin.backup.sim_nodes import SimNodes, back_up_to
+from tests.raftlog.recovery.backup.sim_nodes import SimNodes, back_up_to
 from tests.raftlog.server.handlers import shop
 from tests.raftlog.server.handlers.shop import Closed, PlainShop, Shop, SmallShop
 from tests.support.cluster import (

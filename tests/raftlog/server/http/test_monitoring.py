@@ -10,8 +10,8 @@ import pytest
 import yaml
 
 import raftlog
-from raftlog.server.catalogue import catalogue_entries
 from raftlog.server.http.metrics import ServerMetrics, families
+from raftlog.server.monitoring.catalogue import catalogue_entries
 from tests.support import ROOT
 from tests.support.cluster import additions, node_of, run_cluster, submit, wait_for_leader
 from tests.support.processes import program_output

@@ -9,7 +9,7 @@ import pytest
 
 from raftlog import Client
 from raftlog.core.ids import META_GROUP
-from raftlog.node import watch_memory
+from raftlog.node.applying import watch_memory
 from raftlog.server.http import watches
 from statemachines.kv import HistoryLimits, KeyValue
 from tests.raftlog.server.http.support import served, stalled_reader

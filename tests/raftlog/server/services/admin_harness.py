@@ -4,7 +4,8 @@ from types import SimpleNamespace
 
 from google.protobuf.message import Message
 
-from raftlog.server.admin_service import CALLS, OperatorService, answer_operator
+from raftlog.admin.methods import METHODS
+from raftlog.server.admin_service import OperatorService, answer_operator
 
 
 class RunningServer:
@@ -12,6 +13,7 @@ class RunningServer:
 
     def __init__(self, node, machine="Counter"):
         self.node = node
+        self.extensions = getattr(node, "extensions", ())
         self._machine = machine
 
     def status(self):
@@ -28,6 +30,6 @@ async def call_operator_service(
     service: OperatorService, call: str, request: Message | bytes, reply: type[Message]
 ):
     """Make one call of pb.Admin, and return the reply."""
-    assert call in CALLS
+    assert call in METHODS
     sent = request if isinstance(request, bytes) else request.SerializeToString()
     return reply.FromString(await answer_operator(service, call, sent))

@@ -9,9 +9,9 @@ from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.gateway import Gateway
 from raftlog.testing.client_link import SimDialer
 from statemachines.topics import Topics
-from statemachines.topics.isolation import committed_batches
 from statemachines.topics.links.messages import decode_batch
 from statemachines.topics.messages import Part
+from statemachines.topics.partitions.isolation import committed_batches
 from tests.support.placement import change_placement, hosts_of, wait_until_balanced
 from tests.support.polling import until
 

@@ -13,7 +13,7 @@ from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import ClusterId, GroupId
 from raftlog.machine.event import Position
 from raftlog.machine.result import Kind, Refusal, Result, refusal
-from raftlog.node.watch_memory import WatchMemory
+from raftlog.node.applying.watch_memory import WatchMemory
 from raftlog.server.services import Service, ServiceLimits
 from raftlog.transport.client.consistency import Level
 from raftlog.transport.client.frames import (

@@ -4,12 +4,12 @@ import msgspec
 
 from raftlog import Event, Machine
 from raftlog.core.deployment import Deployment
-from raftlog.machine.call_history import call_history
 from raftlog.machine.call_layout import outline_of
 from raftlog.machine.event import Emitted
+from raftlog.machine.releases.call_history import call_history
 from raftlog.machine.values.type_tree import type_tree
 from raftlog.server.services.event_check import EventCheck
-from tests.raftlog.machine.taking_over.support import NarrowerRow, Row
+from tests.raftlog.deploy.taking_over.support import NarrowerRow, Row
 from tests.support.codes import code_named
 
 

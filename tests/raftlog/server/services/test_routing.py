@@ -11,7 +11,7 @@ from aiohttp import web
 from raftlog import CallFailed, Context, Event, FrontEndRoute, Machine, command
 from raftlog.admin.json_calls import call_method
 from raftlog.core.ids import GroupId
-from raftlog.machine.directory import MachineDirectory, NoSuchMachine, ServedMachine
+from raftlog.machine.routing.directory import MachineDirectory, NoSuchMachine, ServedMachine
 from raftlog.server.services.routing import MachineNotReady, find_by_method
 from statemachines.kv import KeyValue
 from tests.support.servers import HERE, member_of_all

@@ -11,12 +11,12 @@ import pytest
 
 from raftlog.core.group_list import NO_GROUPS
 from raftlog.core.ids import ClusterId, GroupId
-from raftlog.machine.directory import MachineDirectory, ServedMachine
 from raftlog.machine.event import BEGINNING, Emitted, Position
 from raftlog.machine.result import Kind, Result, refusal
-from raftlog.node import watch_memory
+from raftlog.machine.routing.directory import MachineDirectory, ServedMachine
+from raftlog.node.applying import watch_memory
 from raftlog.node.applying.event_stream import EventStream
-from raftlog.node.watch_memory import WatchMemory
+from raftlog.node.applying.watch_memory import WatchMemory
 from raftlog.server.services import EventService
 from raftlog.transport.client.frames import (
     EventsFrame,

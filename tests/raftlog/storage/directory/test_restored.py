@@ -22,7 +22,7 @@ from raftlog.storage import (
 from raftlog.storage.directory.restored import FILE, Restored, RestoreWriter, load_restored
 from raftlog.storage.snapshots import Manifest
 from raftlog.testing.disk import SimDisk
-from tests.raftlog.admin.backup.samples import CLUSTER, TAKEN_AT, state
+from tests.raftlog.recovery.backup.samples import CLUSTER, TAKEN_AT, state
 from tests.raftlog.storage.disks import disk_with, states_after_crashes
 from tests.raftlog.storage.tracked_storage import SEGMENT, FixedClock, entry, membership
 

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from raftlog.admin.backup.offline_node import read_offline_node
+from raftlog.recovery.backup.offline_node import read_offline_node
 from raftlog.storage.disk import SECTOR
 from raftlog.storage.segments.format import segment_name, segment_sequence
 from raftlog.storage.wal.inspection import verify

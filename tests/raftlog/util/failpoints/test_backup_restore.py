@@ -7,16 +7,16 @@ from random import Random
 
 import pytest
 
-from raftlog.admin.backup.reader import check_backup
-from raftlog.admin.backup.restore import restore
-from raftlog.admin.backup.writer import PROVISIONAL_SUFFIX, CannotWrite
 from raftlog.core.ids import META_GROUP, GroupId
+from raftlog.recovery.backup.reader import check_backup
+from raftlog.recovery.backup.restore import restore
+from raftlog.recovery.backup.writer import PROVISIONAL_SUFFIX, CannotWrite
 from raftlog.storage import DirectoryIdentity, DiskError, StorageRefused, load_or_create
 from raftlog.storage.directory.identity import INTERRUPTED_RESTORE
 from raftlog.storage.directory.restored import load_restored
 from raftlog.testing.disk import SimDisk
 from raftlog.util.failpoints import ALL, Crash, Fail, FailpointCrash, Failpoints, Rule
-from tests.raftlog.admin.backup.samples import write
+from tests.raftlog.recovery.backup.samples import write
 from tests.raftlog.storage.tracked_storage import FixedClock
 
 BACKUP = [name for name in ALL if name.startswith("backup.")]
@@ -35,7 +35,7 @@ def test_every_failpoint_of_a_command_is_tried_here() -> None:
 
 @pytest.mark.parametrize("point", BACKUP)
 def test_a_backup_that_crashes_leaves_the_old_file_or_the_new_one(point: str, tmp_path: Path) -> None:
-    """As a process that was killed leaves it; for the power, see tests/raftlog/admin/backup/test_writer.py."""
+    """As a process that was killed leaves it; for the power, see tests/raftlog/recovery/backup/test_writer.py."""
     here, left = tmp_path / "here", tmp_path / "left"
     here.mkdir()
     write(here / "b", GROUPS[:1])

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from raftlog.cli.exit_codes import Exit
-from tests.raftlog.admin.backup.samples import write
+from tests.raftlog.recovery.backup.samples import write
 from tests.support.processes import RunningNode, initialise_cluster, process, raftlog, running_node
 
 pytestmark = pytest.mark.real

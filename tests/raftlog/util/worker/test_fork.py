@@ -3,7 +3,7 @@
 import grpc  # noqa: F401 - a process that has imported gRPC may be running it
 import pytest
 
-from raftlog.util import fork_safety
+from raftlog.util.process import fork_safety
 from raftlog.util.worker.fork import run_in_fork
 
 

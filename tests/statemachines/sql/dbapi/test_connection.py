@@ -67,7 +67,7 @@ def test_random_programs_have_the_results_of_sqlite3(seed: int, request: pytest.
 
 
 def test_a_slow_read_in_a_transaction(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftlog.sqlite.transactions._MAX_INLINE_TIME", 0)
+    monkeypatch.setattr("raftlog.sql.transactions._MAX_INLINE_TIME", 0)
     connection = connect(LocalClient(tmp_path))
     connection.begin()
     count = "with n (i) as (select 1 union all select i + 1 from n limit 1000) select count(*) from n"

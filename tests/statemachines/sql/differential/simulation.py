@@ -19,10 +19,11 @@ from raftlog.core.ids import META_GROUP
 from raftlog.core.versions import LEVEL
 from raftlog.extend import decode_result
 from raftlog.node.snapshots.retention import Retention
-from statemachines.sql import Sql, Statement, dbapi, transaction_steps
+from statemachines.sql import Sql, Statement, dbapi
 from statemachines.sql.dbapi import transaction
+from statemachines.sql.transactions import transaction_steps
+from statemachines.sql.transactions.write_admission import FAILOVER_SECONDS
 from statemachines.sql.values import to_sqlite
-from statemachines.sql.write_admission import FAILOVER_SECONDS
 from tests.statemachines.sql.differential.history import Difference, History
 from tests.statemachines.sql.differential.program import Conditions, Program
 from tests.statemachines.sql.differential.reference import check

@@ -9,8 +9,6 @@ import pytest
 from raftlog import CallFailed, Context
 from raftlog.machine.result import Refusal
 from statemachines.topics import Topics
-from statemachines.topics.batch import HEADER_BYTES, Batch, with_records
-from statemachines.topics.compression import MAX_BYTES, compress, decompress
 from statemachines.topics.errors import Code, TopicsError
 from statemachines.topics.kafka.config_requests import topic_settings
 from statemachines.topics.kafka.notifier import ChangeNotifier
@@ -20,7 +18,9 @@ from statemachines.topics.kafka.routing import Routing
 from statemachines.topics.kafka.topic_list import TopicList
 from statemachines.topics.kafka.topic_requests import TopicRequests
 from statemachines.topics.kafka.transaction_requests import TransactionAdmin
-from statemachines.topics.records import prepare_batch
+from statemachines.topics.partitions.batch import HEADER_BYTES, Batch, with_records
+from statemachines.topics.partitions.compression import MAX_BYTES, compress, decompress
+from statemachines.topics.partitions.records import prepare_batch
 from tests.raftlog.server.services.gateways import own_node_at
 from tests.statemachines.topics.kafka.support import FETCH, Node
 from tests.statemachines.topics.machines import new_topics

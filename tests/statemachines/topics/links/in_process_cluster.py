@@ -11,11 +11,11 @@ from raftlog.extend import AnswerBeside, decode_result
 from raftlog.machine.result import Refusal
 from statemachines.sql import Sql, Statement
 from statemachines.topics import Topics
-from statemachines.topics.isolation import committed_batches
 from statemachines.topics.link_state import FillLink, TableLink
 from statemachines.topics.links.messages import Message, decode_batch, encode_batch
 from statemachines.topics.links.runner import LinkRunner
 from statemachines.topics.messages import Part
+from statemachines.topics.partitions.isolation import committed_batches
 
 
 class Group:

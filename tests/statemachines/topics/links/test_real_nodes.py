@@ -17,9 +17,9 @@ from raftlog.client.cluster_file import reserve_ports
 from statemachines.kv import KeyValue
 from statemachines.sql import Sql, Statement
 from statemachines.topics import Topics
-from statemachines.topics.isolation import committed_batches
 from statemachines.topics.links.messages import Message, decode_batch, encode_batch
 from statemachines.topics.messages import Part
+from statemachines.topics.partitions.isolation import committed_batches
 from tests.statemachines.topics.links.in_process_cluster import replayed
 from tests.statemachines.topics.links.real_nodes import listed, run
 from tests.support.polling import wait_until

@@ -10,7 +10,7 @@ from raftlog.core.versions import LEVEL
 from statemachines.sql import Sql, SqlError
 from statemachines.sql.link_commands import UNAVAILABLE
 from statemachines.sql.links import sources
-from statemachines.sql.transaction_steps import Step, Transaction
+from statemachines.sql.transactions.transaction_steps import Step, Transaction
 from statemachines.topics import Topics
 from statemachines.topics.links import table_source
 from statemachines.topics.links.messages import encode_batch

@@ -6,8 +6,8 @@ import json
 import pytest
 
 from statemachines.topics import Topics
-from statemachines.topics.batch import HEADER_BYTES, Batch, with_records
 from statemachines.topics.links.messages import Message, encode_batch
+from statemachines.topics.partitions.batch import HEADER_BYTES, Batch, with_records
 from statemachines.topics.transactions import Claim
 from tests.statemachines.topics.links.in_process_cluster import FakeLinkCluster
 

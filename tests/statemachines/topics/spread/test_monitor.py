@@ -12,11 +12,12 @@ from raftlog import Client
 from raftlog.admin import Operator, StatusReply
 from raftlog.admin.bootstrap import InitialCluster
 from raftlog.admin.certificates import Authority
-from raftlog.admin.record_groups import known_record_groups, record_group_warnings
+from raftlog.admin.reports.record_groups import known_record_groups, record_group_warnings
 from raftlog.client.cluster_file import reserve_ports
-from raftlog.machine.naming import spec_of_class
+from raftlog.machine.routing.naming import spec_of_class
 from raftlog.server import Address, Server
 from raftlog.server.console.page import Given
+from raftlog.shards.extension import Shards
 from raftlog.transport.tls import TlsFiles
 from statemachines.counter import Counter
 from statemachines.topics import Topics
@@ -161,7 +162,9 @@ async def test_the_roles_of_the_home_apply_in_the_console(tmp_path):
             async with http.post(f"/console/{action}?machine=bus", json=body) as response:
                 return response.status, await response.text()
 
-        await server.node.placer.attach("bus", spec_of_class(RecordGroup), RecordGroup, 1, replicas=1)
+        await server.node.extension(Shards).placer.attach(
+            "bus", spec_of_class(RecordGroup), RecordGroup, 1, replicas=1
+        )
         await until(lambda: client.call(Topics.record_groups), 60, interval=0.1)
         await client.call(Topics.create, "orders", 1, {})
         await until(lambda: client.machine("bus.1").call(RecordGroup.partition_views), 60, interval=0.1)

@@ -11,7 +11,7 @@ from jepsen_like.faults import Crash, FailAlone, Kill, Poison
 from jepsen_like.sim.node import run
 from jepsen_like.sim.plan import MachineName, Plan, Snapshotting
 from jepsen_like.sim.swarm import FIRST_LATER_SEED, draw, seeds_with
-from statemachines.topics.producers import Producers
+from statemachines.topics.partitions.producers import Producers
 from tests.jepsen_like.sim.node.plan_builders import SECOND, START, plan, run_recorded
 
 pytestmark = pytest.mark.slow
@@ -54,7 +54,7 @@ def test_a_run_can_be_repeated(machine: MachineName) -> None:
 
 
 def test_a_transaction_that_is_undone_and_stays_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("raftlog.sqlite.machine._should_roll_back", lambda result: False)
+    monkeypatch.setattr("raftlog.sql.machine._should_roll_back", lambda result: False)
     found = run(scene("sql"))
     assert (found.outcome, found.oracle) == ("failed", "list-append")
 
@@ -69,7 +69,7 @@ def test_a_batch_that_is_appended_twice_is_found(monkeypatch: pytest.MonkeyPatch
 
 
 def test_an_abort_that_a_partition_forgets_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("statemachines.topics.fetch.aborted_within", lambda *_: [])
+    monkeypatch.setattr("statemachines.topics.partitions.fetch.aborted_within", lambda *_: [])
     found = run(scene("topics"))
     assert (found.oracle, found.problem.split(":")[0]) == ("transactional-log", "aborted-read")
 
@@ -82,8 +82,10 @@ def test_only_later_seeds_have_another_machine() -> None:
 
 
 def test_a_commit_whose_answers_have_changed_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("statemachines.sql.transaction_steps.digest_of", lambda answer: 0)
-    monkeypatch.setattr("statemachines.sql.transaction_steps.ordered_digest_of", lambda answer: -1)
+    monkeypatch.setattr("statemachines.sql.transactions.transaction_steps.digest_of", lambda answer: 0)
+    monkeypatch.setattr(
+        "statemachines.sql.transactions.transaction_steps.ordered_digest_of", lambda answer: -1
+    )
     made = scene("sql")
     workload = msgspec.structs.replace(made.workload, open=0.9)
     found = run(msgspec.structs.replace(made, seed=2, workload=workload))

@@ -10,8 +10,9 @@ from jepsen_like.sim.verdict import Violation
 from raftlog.core.membership import Membership
 from raftlog.core.persistent_state import HardState, empty_log
 from raftlog.core.versions import LEVEL
-from raftlog.node.splitting.builder import ChildBuilder
-from raftlog.node.splitting.driver import SplitDriver
+from raftlog.shards.extension import Shards
+from raftlog.shards.splitting.builder import ChildBuilder
+from raftlog.shards.splitting.driver import SplitDriver
 from tests.jepsen_like.sim.node.hosts.worlds import running
 from tests.jepsen_like.sim.node.plan_builders import plan
 from tests.support.polling import until
@@ -36,7 +37,7 @@ async def test_a_disk_stays_damaged_while_a_split_may_count_its_lost_snapshot_of
         host = next(host for host in world.hosts if host is not leader)
         await until(lambda: leader.node.core.state.membership.versions.level == LEVEL)
         with patch.object(SplitDriver, "_decide_attempt"):
-            leader.run_in_background(lambda: leader.node.splits.begin("kv", 2))
+            leader.run_in_background(lambda: leader.node.extension(Shards).splits.begin("kv", 2))
             await until(lambda: all(each.node.wal.snapshots.newest(2) for each in world.hosts))
             lost = host.node.wal.snapshots.newest(2).name
             host.lose_power()
@@ -47,7 +48,7 @@ async def test_a_disk_stays_damaged_while_a_split_may_count_its_lost_snapshot_of
                 await until(lambda: build.called)
             assert host.integrity.damaged
             if is_cancelled:
-                leader.run_in_background(lambda: leader.node.splits.cancel("kv"))
+                leader.run_in_background(lambda: leader.node.extension(Shards).splits.cancel("kv"))
                 await until(lambda: not world.listed.splits)
         await until(lambda: not host.integrity.damaged)
         assert (host.node.wal.snapshots.newest(2) is None) == is_cancelled

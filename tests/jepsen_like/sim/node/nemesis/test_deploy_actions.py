@@ -11,7 +11,7 @@ from jepsen_like.sim.swarm import FIRST_COMBINED_SEED
 from jepsen_like.sim.swarm.combined import generate_combined_plan
 from jepsen_like.sim.swarm.features import FEATURES
 from raftlog.core.deployment import Code
-from raftlog.node.deploying.standby import Standby
+from raftlog.deploy.standby import Standby
 
 pytestmark = pytest.mark.slow
 

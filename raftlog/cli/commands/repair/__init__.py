@@ -1,0 +1,1 @@
+"""The subcommands for repairing a node or a cluster."""

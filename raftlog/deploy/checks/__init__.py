@@ -1,0 +1,1 @@
+"""Checks of a release before it is deployed: in a test, and against a running cluster."""

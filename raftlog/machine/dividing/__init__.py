@@ -1,5 +1,0 @@
-"""Divides a group's whole state for a split, by the rules in `raftlog.machine.division`.
-
-- `children`: builds the first snapshots of the children.
-- `workspace`: holds the copies and snapshots that a division needs, in memory or in files.
-"""

@@ -1,0 +1,1 @@
+"""Keeps slow work off the event loop, in threads and in forks."""

@@ -1,0 +1,1 @@
+"""What components report: conditions, skipped checks, rejections, metrics and log lines."""

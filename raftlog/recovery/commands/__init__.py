@@ -1,0 +1,1 @@
+"""The subcommands for backups and archives, and what they share."""

@@ -1,0 +1,1 @@
+"""Watches a server's memory and disk, and collects its conditions and its status."""

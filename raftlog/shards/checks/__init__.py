@@ -1,0 +1,1 @@
+"""Verifies that a state and its calls behave the same after a split."""

@@ -1,0 +1,1 @@
+"""The subcommands `raftlog placement` and `raftlog machine split`."""

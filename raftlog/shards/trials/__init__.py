@@ -1,0 +1,6 @@
+"""Tries a split without making it. `raftlog.shards.splitting` makes real splits.
+
+- `dry_run`: divides a copy of one replica's state, once.
+- `trials`: begins, saves, reports and ends a node's trials.
+- `replica_trial`: checks the live calls of one replica during a trial.
+"""

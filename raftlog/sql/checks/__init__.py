@@ -1,0 +1,1 @@
+"""The part of SQL in `check_machine` and `check_upgrade`."""

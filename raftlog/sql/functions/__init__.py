@@ -1,0 +1,1 @@
+"""SQL functions that return the same value on all replicas."""

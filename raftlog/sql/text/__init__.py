@@ -1,0 +1,1 @@
+"""Splits, classifies and rewrites SQL text, without running it."""

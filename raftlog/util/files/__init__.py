@@ -1,0 +1,1 @@
+"""Helpers for files: syncs, permissions, free space, changes and stray files."""

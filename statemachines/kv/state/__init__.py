@@ -1,0 +1,1 @@
+"""The parts of `KeyValue`: its index, pages, transactions, past versions and snapshots."""

@@ -1,0 +1,1 @@
+"""A partition and its records: batches, segments, producers, fetches and compaction."""

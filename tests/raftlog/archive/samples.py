@@ -1,5 +1,0 @@
-"""The location of the sample archive in format 1, which every release must be able to read."""
-
-from tests.support import ROOT
-
-SAMPLE_ARCHIVE = ROOT / "tests/raftlog/archive/format-1"
