@@ -4,6 +4,7 @@ An add-on is a package that may offer any of these names, all of them lazily:
 
 - `Extension`: a `raftlog.server.extension.ServerExtension`, of which each server has one.
 - `COMMANDS`: the `module:attribute` of each subcommand of `raftlog`, by its words.
+- `STARTUP_CHECKS`: the skipped checks whose warnings `raftlog dismiss` ends.
 - `PastReader`: answers the console's queries about a past moment.
 - `find_defect`, `check_logs`, `state_leaves`, `ReplayApplier`: its part in `check_machine`.
 """

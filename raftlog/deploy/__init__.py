@@ -23,8 +23,6 @@ lazy from raftlog.deploy.comparing.replay import Answer as Answer
 lazy from raftlog.deploy.comparing.replay import answer_of as answer_of
 lazy from raftlog.deploy.comparing.schema import Schema as Schema
 lazy from raftlog.deploy.comparing.schema import schema_of as schema_of
-
-# What `raftlog.add_ons` asks for, and what other add-ons may use.
 lazy from raftlog.deploy.extension import Deploy as Extension  # noqa: F401
 lazy from raftlog.deploy.old_code.helper import start_spare_helper as start_spare_helper
 lazy from raftlog.deploy.old_code.log_replay import UNCHECKED as UNCHECKED
@@ -44,6 +42,9 @@ lazy from raftlog.deploy.old_code.source_store import read_stored_sources as rea
 lazy from raftlog.deploy.taking_over.takeover import NameReplaced as NameReplaced
 lazy from raftlog.deploy.taking_over.takeover import StateLost as StateLost
 lazy from raftlog.deploy.taking_over.takeover import Takeover as Takeover
+
+# What `raftlog.add_ons` asks for, and what other add-ons may use.
+lazy from raftlog.deploy.upgrade_check import STARTUP_CHECKS as STARTUP_CHECKS
 
 COMMANDS = {"check-release": "raftlog.deploy.commands.check_release:command"}
 

@@ -41,7 +41,7 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import method_name_in
 from raftlog.node.replay import spec_of
 from raftlog.node.replay.file_readers import UnusableFile
-from raftlog.node.reporting.skipped_checks import STARTUP_CHECKS, SkippedChecks
+from raftlog.node.reporting.skipped_checks import SkippedChecks
 from raftlog.node.results import REPLAY_DIFFERS_TEXT
 from raftlog.node.results.expected_results import class_identity, describe_changes
 from raftlog.server.errors import CannotServe
@@ -74,7 +74,8 @@ _ROUTED_ENTRIES = 40_000
 _MAX_ATTEMPTS = 3
 """How often a running node starts a comparison whose files it has meanwhile compacted."""
 
-_CLASS, _ROUTES, _REPLAY = STARTUP_CHECKS
+_CLASS, _ROUTES, _REPLAY = STARTUP_CHECKS = "class_upgrade", "shard_routes", "replay"
+"""The checks that have only one chance to run. `raftlog dismiss` ends their warnings."""
 _SOURCES = "class_sources"
 
 _MAX_CHANGES = 10

@@ -14,6 +14,7 @@ from typing import Any, Protocol, cast
 import msgspec
 from google.protobuf.message import DecodeError, Message
 
+from raftlog.add_ons import offered
 from raftlog.admin.codec import StatusReply
 from raftlog.admin.methods import METHODS
 from raftlog.admin.values import (
@@ -42,7 +43,6 @@ from raftlog.node import Node
 from raftlog.node.disk_health import HUNG_TIMEOUT
 from raftlog.node.membership.leadership_transfer import AskLeader, TransferFailed
 from raftlog.node.membership.leadership_transfer import NewLeader as Leads
-from raftlog.node.reporting.skipped_checks import STARTUP_CHECKS
 from raftlog.node.state.standing import Standing
 from raftlog.server.extension import AdminMethods, ServerExtension
 from raftlog.server.machine_loader import BadMachine, check_servable, load_further_machine
@@ -245,7 +245,8 @@ class OperatorService:
         return notices + [
             (group.name, f"the check {name} was skipped")
             for group in chosen
-            for name in STARTUP_CHECKS
+            for names in offered("STARTUP_CHECKS")
+            for name in names
             if node.skipped_checks.clear(name, group.id)
         ]
 

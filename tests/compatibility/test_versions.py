@@ -163,7 +163,9 @@ async def _await(work: Awaitable[object]) -> None:
 
 
 def test_a_backup_of_another_version() -> None:
-    content = (ROOT / "tests" / "raftlog" / "admin" / "backup" / "fixtures" / "format-1.backup").read_bytes()
+    content = (
+        ROOT / "tests" / "raftlog" / "recovery" / "backup" / "fixtures" / "format-1.backup"
+    ).read_bytes()
     with pytest.raises(
         backup.BackupRefused, match=f"the backup b has format version {OTHER}, this program reads 1"
     ):

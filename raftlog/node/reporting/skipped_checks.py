@@ -95,8 +95,6 @@ KNOWN_CHECKS = {
     ),
 }
 """For each check of raftlog's own: what happens without the check, and when its warning ends."""
-STARTUP_CHECKS = "class_upgrade", "shard_routes", "replay"
-"""The checks that have only one chance to run. `raftlog dismiss` ends their warnings."""
 
 
 class SkippedCheck(NamedTuple):

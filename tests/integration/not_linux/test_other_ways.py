@@ -90,4 +90,4 @@ def test_only_a_full_sync_that_is_not_supported_is_made_up_for(sync, monkeypatch
 def test_no_module_syncs_by_itself() -> None:
     files = [file for package in ("raftlog", "statemachines") for file in (ROOT / package).rglob("*.py")]
     syncing = [file for file in files if re.search(r"os\.f(data)?sync\b", file.read_text(encoding="utf-8"))]
-    assert syncing == [ROOT / "raftlog" / "util" / "fsync.py"]
+    assert syncing == [ROOT / "raftlog" / "util" / "files" / "fsync.py"]

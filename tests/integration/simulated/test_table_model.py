@@ -173,7 +173,7 @@ class ModelRun:
         await self.world.until_ready(*FIRST_THREE, timeout=TIMEOUT)
         places = [(host, group) for host in FIRST_THREE for group in self.groups]
         await self.wait(
-            lambda: not any(self.replica(*each).deployer.standby for each in places), "the switch"
+            lambda: not any(self.replica(*each).state.keeper.standby for each in places), "the switch"
         )
         assert {type(self.replica(*each).applier.machine) for each in places} == {self.options["machine"]}
 

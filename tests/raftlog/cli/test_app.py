@@ -20,7 +20,7 @@ from raftlog.cli.app import app, run
 from raftlog.cli.commands.develop.cluster import commands_to_try
 from raftlog.cli.exit_codes import Exit, exit_code_of
 from raftlog.cli.output import typed_command
-from raftlog.cli.plugins import _BUNDLED_PLUGINS, ENTRY_POINT_GROUP
+from raftlog.cli.plugins import _BUNDLED_PLUGINS, ENTRY_POINT_GROUP, add_on_commands
 from raftlog.core.topology import Group
 from raftlog.machine.call_errors import CallUnknown
 from raftlog.machine.result import Refusal
@@ -43,8 +43,9 @@ def test_help_lists_every_command_by_task(capsys: pytest.CaptureFixture[str]) ->
     assert run(["--help"]) == 0
     tasks = capsys.readouterr().out.partition("\nDevelop:")[2]
     listed = re.findall(r"^  ([\w-]+) ", tasks, re.MULTILINE)
-    modules = {file.stem.replace("_", "-") for file in (ROOT / "raftlog/cli/commands").glob("[a-z]*.py")}
-    assert sorted(listed) == sorted({*modules, *_BUNDLED_PLUGINS})
+    modules = {file.stem.replace("_", "-") for file in (ROOT / "raftlog/cli/commands").rglob("[a-z]*.py")}
+    of_add_ons = {words.split()[0] for words in add_on_commands("")}
+    assert sorted(listed) == sorted({*modules, *of_add_ons, *_BUNDLED_PLUGINS})
     assert listed[:3] == ["new", "cluster", "call"]
     assert all(section.count("\n") <= 10 for section in tasks.strip().split("\n\n"))
 

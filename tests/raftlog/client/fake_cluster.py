@@ -152,7 +152,7 @@ class FakeNode:
         return index
 
     def replica(self, group):
-        return SimpleNamespace(call_samples=None, signatures=SimpleNamespace(removed=frozenset()))
+        return SimpleNamespace(call_observer=None, signatures=SimpleNamespace(removed=frozenset()))
 
     def serves(self, group: GroupId) -> bool:
         return group == META

@@ -28,6 +28,7 @@ from raftlog.core.versions import LEVEL, Versions
 from raftlog.deploy.deployer import Deployer
 from raftlog.machine.code.stored_names import stored_names
 from raftlog.node.state.standing import Standing, standings_of
+from raftlog.node.state.table_space import TableSpace
 from tests.raftlog.deploy.support import Till
 from tests.support.codes import code_named
 
@@ -72,7 +73,9 @@ def deployer_with(code=OTHER, *, last=9, voters=3, number=2, leads=False, standi
     replica.evidence.return_value, replica.why_fenced = Evidence(), ""
     replica.level_gate.is_closed = state.is_behind_gate = state.lost_whole_log = False
     replica.apply_queue.table_watch.size = 0
-    deployer = Deployer(replica, Mock(), Fake(last=last), lambda *_: None, replica.abandon_proposals)
+    context.wal.recovered.return_value, context.count_crossings = Fake(last=last), int
+    owner = Mock(state=replica, proposals=replica, table_space=TableSpace(replica))
+    deployer = Deployer(owner, context)
     if code is OTHER:
         deployer.stand_by(None, code, deployment)
     return deployer, replica
@@ -210,7 +213,7 @@ def test_a_leader_decides_only_after_applying_every_entry_that_may_be_a_switch(a
 def test_a_crossing_needs_recent_reports_and_ends_with_its_leadership():
     for term, now, is_reelected in product((1, 2), (0, 60_000_000), BOTH):
         deployer, replica = deployer_with(OWN, leads=True)
-        replica.context.count_crossings, raft = int, replica.raft
+        raft = replica.raft
         for node in (2, 3):
             deployer.receive(node, CodeReport(0, term, OTHER, Stage.READY))
         deployer.run(now)

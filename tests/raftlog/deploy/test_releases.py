@@ -679,9 +679,9 @@ async def test_a_migration_waits_while_another_group_may_need_the_previous_relea
     await stop(host, "kill")
     await start(host, 2)
     await until(lambda: deployer_of(host).stage is Stage.FAILED, 30)
-    assert node_of(host).has_unserved_group()
+    assert deployer_of(host)._node.has_unserved_group()
     await deploy(host, 1)
-    assert not node_of(host).has_unserved_group()
+    assert not deployer_of(host)._node.has_unserved_group()
     world.machine = Migrated
     with patch.object(Deployer, "is_unserved", True):
         await deploy(host, 1)

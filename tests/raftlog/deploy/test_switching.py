@@ -19,13 +19,13 @@ NEW, OTHER = code_named("New", settings=0), code_named("Other", settings=0)
 DEPLOYMENT = Deployment(IN_FORCE, 1, 0)
 
 
-CONTEXT = Mock(count_crossings=int, clock=Mock(monotonic=int), schedule_full_run=int)
+CONTEXT = Mock(clock=Mock(monotonic=int), schedule_full_run=int)
 
 
 def switching_of(leader):
     marks = SimpleNamespace(append_mark=lambda now: leader.propose_no_op(MARK, now).id)
     replica = SimpleNamespace(raft=leader, marks=marks, context=CONTEXT, snapshot_for_crossing=id, applied=9)
-    return Switching(replica, lambda *switch: switch, lambda *event: None)
+    return Switching(replica, lambda *switch: switch, lambda *event: None, int)
 
 
 def having(reports, **fields):

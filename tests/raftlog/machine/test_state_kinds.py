@@ -15,7 +15,14 @@ KIND_TESTS = {"KeepsFiles", "SharesFiles", "is_atomic", "table_names"}
 PRIVATE = {"_state", "_attributes", "_saving_bases", "_raftlog_atomic", "_raftlog_store"}
 SUSPECT = re.compile(rf"{'|'.join(KIND_TESTS)}|(?<!self)[.\"]({'|'.join(PRIVATE)})\b")
 # `past` has the old rules of `machine`, and the explorer copies cores.
-EXEMPT = ("raftlog/machine/", "raftlog/past/", "raftlog/__init__.py", "jepsen_like/sim/explore/")
+EXEMPT = (
+    "raftlog/deploy/taking_over/",
+    "raftlog/shards/dividing/",
+    "raftlog/machine/",
+    "raftlog/past/",
+    "raftlog/__init__.py",
+    "jepsen_like/sim/explore/",
+)
 
 
 def kind_tests(source):

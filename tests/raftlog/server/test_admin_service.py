@@ -18,6 +18,7 @@ class WaitingServer:
     """A server that waits to be initialised; it records the arguments of `initialise` and `join`."""
 
     node = None
+    extensions = ()
     why_waiting = "run `raftlog init`"
 
     def __init__(self, error=None):

@@ -166,11 +166,11 @@ async def test_an_unreadable_record_of_archives_keeps_the_log(world):
     await host.crash()
     await host.start()
     await until_skipped(host.node, "archive_lag")
-    assert host.node.archived(0) == 0
+    assert host.node.log_needed_after(0) == 0
     host.archives.record_report(
         ArchiveReport(cluster=1, archive=7, archiver=1, groups=(ArchivedGroup(0, 9),))
     )
-    assert host.node.archived(0) == 8
+    assert host.node.log_needed_after(0) == 8
 
 
 @cluster_test(nodes=1)

@@ -571,7 +571,7 @@ def test_growth_is_rejected_before_the_leaders_or_a_quorums_disk_fills(short, mo
     monkeypatch.setattr(table_space, "MIN_LIMIT", 1)
 
     async def scenario(world):
-        leader, size = leader_of(world), deployer_of(leader_of(world)).table_space.size
+        leader, size = leader_of(world), node_of(leader_of(world)).replica(0).table_space.size
         followers = [host for host in world.hosts if host is not leader]
         hosts = {"leader": [leader], "followers": followers, "one follower": followers[:1]}[short]
         for host in hosts:
@@ -613,7 +613,7 @@ def test_growth_is_rejected_before_the_leaders_or_a_quorums_disk_fills(short, mo
 @notes_test(nodes=1)
 async def test_tables_may_grow_until_their_limit_which_rarely_changes(world):
     (host,) = world.hosts
-    space, start, added = deployer_of(host).table_space, node_of(host).applied(0), 0
+    space, start, added = node_of(host).replica(0).table_space, node_of(host).applied(0), 0
     with patch.multiple(table_space, MIN_LIMIT=1, RESERVED_BYTES=0), pytest.raises(TableLimitExceeded):  # noqa: PT012
         for added in range(1, 100):
             host.free_bytes = 100_000 - max(space.size, node_of(host).wal.snapshots.size_of(0))
@@ -726,7 +726,7 @@ async def test_a_snapshot_that_fails_keeps_no_file(world):
 def test_a_backup_does_not_lower_the_limit(tmp_path):
     async def scenario(world):
         (host,), limits = world.hosts, []
-        space = deployer_of(host).table_space
+        space = node_of(host).replica(0).table_space
 
         async def measure():
             used = sum(map(len, files(host, (".shared", ".spare", ".part")).values()))

@@ -18,7 +18,6 @@ from raftlog.recovery.archive.resharding import multiply_shards
 from raftlog.recovery.backup.format import BackupRefused, Header
 from raftlog.recovery.backup.reader import BackupContents, BackupReader, check_backup
 from raftlog.recovery.backup.writer import BackupWriter, CannotWrite, write_state
-from raftlog.sql import database_file
 from raftlog.storage.snapshots import SnapshotId
 
 OLD_CODE = Code("balances:Balances", "0123456789abcdef", logic=1)
@@ -98,7 +97,7 @@ def test_a_table_is_divided(tmp_path, old, new) -> None:
 
 
 def test_a_full_disk_is_no_verdict_on_the_class(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr(database_file, "fill_file", Mock(side_effect=OSError("No space")))
+    monkeypatch.setattr("raftlog.sql.fill_file", Mock(side_effect=OSError("No space")))
     with pytest.raises(CannotWrite, match="No space"):
         asyncio.run(divide(tmp_path, OnDisk, OnDisk))
     assert {path.name for path in tmp_path.iterdir()} == {"old", "parts"}

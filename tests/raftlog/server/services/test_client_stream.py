@@ -51,7 +51,7 @@ class Node:
         return group in (0, 5)
 
     def replica(self, group: GroupId) -> SimpleNamespace:
-        return SimpleNamespace(call_samples=None)
+        return SimpleNamespace(call_observer=None)
 
     def no_group_reply(self, group: GroupId, *, expected: bool) -> Result:
         return refusal(Kind.FAILED, f"this node has no group {group}")

@@ -74,7 +74,7 @@ class EmittingNode:
                 gate=SimpleNamespace(deployment=None),
                 class_versions=SimpleNamespace(emits=()),
             ),
-            call_samples=Mock(),
+            call_observer=Mock(),
         )
 
     def events(self, group: GroupId) -> EventStream | None:
