@@ -1,6 +1,7 @@
 """Operators' calls to a node that waits to be initialised."""
 
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -8,6 +9,7 @@ from raftlog.admin import Joining
 from raftlog.core.ids import NodeId
 from raftlog.core.membership import Member
 from raftlog.pb import admin_pb2 as pb
+from raftlog.recovery.extension import Recovery
 from raftlog.server.admin_service import AlreadyInitialised, OperatorService
 from raftlog.server.services import CallRefused, Code
 from raftlog.testing.loop import run
@@ -18,7 +20,7 @@ class WaitingServer:
     """A server that waits to be initialised; it records the arguments of `initialise` and `join`."""
 
     node = None
-    extensions = ()
+    extensions = (Recovery(Mock()),)
     why_waiting = "run `raftlog init`"
 
     def __init__(self, error=None):
