@@ -1,8 +1,7 @@
-"""`Deployer`: one replica's part in deployments. Decides when the replica stands by, and talks to the leader."""
+"""`Deployer`: one replica's part in deployments. Decides when the replica stands by, and what it reports."""
 
 import asyncio
 from collections.abc import Iterator
-from typing import Final
 
 import msgspec
 import xxhash
@@ -25,6 +24,7 @@ from raftlog.core.deployment import (
 from raftlog.core.entry import Entry, EntryKind
 from raftlog.core.ids import META_GROUP, Index, Micros, NodeId, Term
 from raftlog.core.versions import NAMES_DETAILS
+from raftlog.deploy.code_exchange import LIFETIME_TIMEOUTS, Followers, LeaderLink
 from raftlog.deploy.migration_retry import MigrationRetry
 from raftlog.deploy.node_deployments import NodeDeployments
 from raftlog.deploy.restore_check import RestoreCheck
@@ -44,11 +44,6 @@ from raftlog.node.results.expected_results import describe_changes
 from raftlog.node.state.standing import Standing
 from raftlog.past.levels import RELEASE_0_5, RELEASE_0_6
 from raftlog.storage.snapshots import Manifest
-
-_REPEATS_PER_TIMEOUT: Final = 4
-"""How often a report or a notice is repeated within an election timeout."""
-_LIFETIME_TIMEOUTS: Final = 2
-"""Election timeouts after which a report or a notice that was not repeated is forgotten."""
 
 
 class Deployer(CodeKeeper):
@@ -97,22 +92,13 @@ class Deployer(CodeKeeper):
         """The last switch to other code that the node's own class has run into."""
         self._is_unchecked = False
         # On a follower.
-        self._notice: CodeNotice | None = None
-        self._notice_at: Micros = 0
-        self._sent: tuple[NodeId | None, CodeReport | None] = None, None
-        self._send_at: Micros = 0
+        self._leader = LeaderLink(replica)
         self._introduction: tuple[object, Micros] = None, 0
         """The occasion of the last introduction, and when that introduction ends."""
         # On the leader.
         self.switching: Switching | None = None
         self._migration_retry = MigrationRetry(replica)
-        self._reports: dict[NodeId, tuple[CodeReport, Micros]] = {}
-        self._introductions: dict[NodeId, CodeReport] = {}
-        self._marked_for: tuple[Term, set[NodeId]] = 0, set()
-        """The term and the followers in other surroundings for which the leader has last asked for a mark."""
-        self._notified: dict[NodeId, CodeNotice] = {}
-        self._notify_at: Micros = 0
-        self._listed: tuple[Index, int] = 0, 0
+        self._followers = Followers(replica)
         self._first_entry_follows = self._state.log.last
         self._prepare_first_switch()
 
@@ -270,7 +256,7 @@ class Deployer(CodeKeeper):
     def has_whole_log(self) -> bool:
         """Whether a standby has stored what its leader has applied, and knows which code is in force."""
         state, standby = self._state, self.standby
-        has_heard = self._notice is not None or (self._raft.leads and self.deployment is not None)
+        has_heard = self._leader.notice is not None or (self._raft.leads and self.deployment is not None)
         is_following = standby is not None and not standby.why_no_state and self._raft.leads
         index = self._replica.applied if is_following else min(state.committed, state.log.durable)
         # A notice can overtake the entries that a follower has missed within the same term.
@@ -283,9 +269,9 @@ class Deployer(CodeKeeper):
 
         The node's other groups depend on those, and read group 0 before they change.
         """
-        if self.standby is None or self._notice is None or self._state.group != META_GROUP:
+        if self.standby is None or self._leader.notice is None or self._state.group != META_GROUP:
             return 0
-        index, changes = self._notice.listed
+        index, changes = self._leader.notice.listed
         has_list = max(self._applier.group_list.changes, self._context.wal.listed.changes) >= changes
         return max(self._replica.applied, min(index, self._state.committed) if has_list else 0)
 
@@ -305,13 +291,16 @@ class Deployer(CodeKeeper):
             return False
         if deployment.number == 1 or deployment.since <= self._state.membership.new_history_at:
             return False
-        is_served = self._notice is None or self._notice.is_served
-        return is_served and not self._raft.leads and self._context.started_at < deployment.log_time
+        return (
+            not self._leader.is_unserved
+            and not self._raft.leads
+            and self._context.started_at < deployment.log_time
+        )
 
     @property
     def is_serving_by_proxy(self) -> bool:
         """Whether a standby has done its part, and its leader serves the group."""
-        notice, stage = self._notice, self.stage
+        notice, stage = self._leader.notice, self.stage
         if self.standby is None or self._raft.leader is None or stage is Stage.FAILED:
             return False
         if notice is not None and notice.is_served and notice.crossing is None:
@@ -476,15 +465,9 @@ class Deployer(CodeKeeper):
             return
         now = self._context.clock.monotonic()
         if isinstance(frame, CodeReport):
-            self._reports[sender] = frame, now
-            if frame.surroundings is not None:
-                self._introductions[sender] = frame
-            elif frame.stage is not Stage.RUNS:
-                self._introductions.pop(sender, None)
+            self._followers.receive(sender, frame, now)
         elif not self._raft.leads:
-            if not frame.is_served and (self._notice is None or self._notice.is_served):
-                self._send_at = now
-            self._notice, self._notice_at = frame, now
+            self._leader.receive(frame, now)
         self._context.schedule_full_run()
 
     # -- runs
@@ -509,16 +492,17 @@ class Deployer(CodeKeeper):
             self._restore_check.end()
         if not self._logs_code:
             return
+        # A crossing, and the reports that it relies on, belong to one leadership.
         if self.switching is not None and (not self._raft.leads or self.switching.term != state.term):
             self.switching.end()
-            self.switching, self._reports, self._notified = None, {}, {}
-            self._raft.constrain(other_surroundings=frozenset(), is_state_confirmed=False, heirs=None)
+            self.switching = None
+            self._followers.end_leadership()
         if self.standby is None and not self._is_restoring:
             self._last_standby = None  # the fetched snapshot was of the node's own code
             self._note_deployment()
             self.marks.note_progress(has_caught_up=self._health.has_caught_up)
         if self._raft.leads:
-            self._notice = None
+            self._leader.notice = None
             crossing = self._lead(now)
         else:
             crossing = self._follow(now)
@@ -526,16 +510,18 @@ class Deployer(CodeKeeper):
             deployment = standby.deployment
             is_behind = deployment is not None and self._applier.gate.may_run(deployment.code)
             standby.crossing = crossing
-            standby.has_heard_leader = self._raft.leads or self._notice is not None
+            standby.has_heard_leader = self._raft.leads or self._leader.notice is not None
             standby.may_prepare = not (self._is_outdated or self._is_unchecked or is_behind)
             standby.wake()
             # A leader that stands by takes no snapshots.
-            if not (standby.why_no_state or self._notice is None or self._notice.is_served):
+            if self._leader.is_unserved and not standby.why_no_state:
                 self._raft.cancel_snapshot_request()
             elif index := standby.wanted_snapshot:
                 self._raft.request_snapshot(index, at_once=crossing is not None and crossing.has_snapshot)
         else:
-            self._replica.request_repair(None if self._notice is None else self._notice.deployment)
+            self._replica.request_repair(
+                None if self._leader.notice is None else self._leader.notice.deployment
+            )
         self._prepare_switch(crossing)
 
     def set_unchecked(self, is_unchecked: bool) -> None:
@@ -569,7 +555,7 @@ class Deployer(CodeKeeper):
     def is_unserved(self) -> bool:
         """Whether the replica's class awaits its state, and no leader is known to run the code in force."""
         is_waiting = self.standby is not None or self._is_taking_over
-        return is_waiting and not (self._notice is not None and self._notice.is_served)
+        return is_waiting and not (self._leader.notice is not None and self._leader.notice.is_served)
 
     def _prepare_switch(self, crossing: Crossing | None) -> None:
         """Have this node begin its term with the switch, should it be elected after crossing."""
@@ -633,7 +619,7 @@ class Deployer(CodeKeeper):
         level = state.membership.versions.level
         occasion = state.term, self._raft.leader, deployment and deployment.since, level, is_usable
         if occasion != self._introduction[0]:
-            self._introduction = occasion, now + _LIFETIME_TIMEOUTS * state.settings.election_timeout
+            self._introduction = occasion, now + LIFETIME_TIMEOUTS * state.settings.election_timeout
         is_awaited = self._lacks_environment or state.membership.joint
         return self._raft.leads or now < self._introduction[1] or is_awaited
 
@@ -663,26 +649,12 @@ class Deployer(CodeKeeper):
 
     def _follow(self, now: Micros) -> Crossing | None:
         """Report to the leader if this node waits for something, and return the crossing that the leader asks for."""
-        state, leader, notice = self._state, self._raft.leader, self._notice
-        timeout = state.settings.election_timeout
-        if notice is not None and (
-            notice.term != state.term or now > self._notice_at + _LIFETIME_TIMEOUTS * timeout
-        ):
-            notice = self._notice = None
+        notice = self._leader.current_notice(now)
         if self.standby is not None and notice is not None:
             self.standby.learn(notice.deployment)
             if notice.is_served or notice.has_helper:
                 self.standby.on_leader_has_state()
-        report = self._own_report()
-        is_waiting = report != CodeReport(state.group, state.term) or (
-            notice is not None and not notice.is_served
-        )
-        if leader is not None and (is_waiting or self._sent[1] is not None):
-            if (leader, report) != self._sent or now >= self._send_at:
-                self._context.send(report, leader)
-                self._send_at = now + timeout // _REPEATS_PER_TIMEOUT
-            self._sent = leader, report if is_waiting else None
-            self._context.schedule_full_run_at(self._send_at, now)
+        self._leader.report(self._own_report(), now)
         return None if notice is None else notice.crossing
 
     def _lead(self, now: Micros) -> Crossing | None:
@@ -691,15 +663,7 @@ class Deployer(CodeKeeper):
             self.switching = Switching(
                 self._replica, self._switch_to, self._on_event, self._node.count_crossings
             )
-        switching, timeout = self.switching, state.settings.election_timeout
-        self._reports = {
-            node: (report, at)
-            for node, (report, at) in self._reports.items()
-            if report.term == state.term
-            and now < at + _LIFETIME_TIMEOUTS * timeout
-            and state.membership.member(node)
-        }
-        reports = {node: report for node, (report, _) in self._reports.items()}
+        switching, reports = self.switching, self._followers.recent_reports(now)
         if standby is None and self.marks.has_no_past:  # the group is still being formed
             reports |= {
                 node: msgspec.structs.replace(each, is_founder=True)
@@ -707,18 +671,8 @@ class Deployer(CodeKeeper):
                 if each.is_new
             }
         reports[state.node] = self._own_report()
-        introductions = {
-            node: report
-            for node, report in (*self._introductions.items(), (state.node, reports[state.node]))
-            if report.term == state.term and report.surroundings is not None and state.membership.member(node)
-        }
-        codes = {node: each.code for node, each in introductions.items() if each.code is not None}
-        self._outrank(
-            {node for node, each in introductions.items() if each.surroundings != self._surroundings}
-        )
-        self._raft.constrain(
-            promotable_standbys=self._promotable_standbys(reports) if len(reports) > 1 else frozenset(),
-            heirs=self._heirs(codes),
+        codes = self._followers.rank(
+            reports, self._surroundings, self.deployment, is_standby=standby is not None
         )
         # The leader decides only once it knows the code in force at the end of its log.
         applied = self._replica.applied if standby is None else standby.known_to
@@ -735,6 +689,7 @@ class Deployer(CodeKeeper):
                 if not state.is_behind_gate:
                     self.marks.lead(reports, now)
                     self._table_space.lead(reports, now)
+        # A standby that is not current cannot decide, but a node that runs the code in force can.
         elif standby is not None and (
             runners := [node for node, each in reports.items() if each.stage is Stage.RUNS and each.has_state]
         ):
@@ -755,93 +710,18 @@ class Deployer(CodeKeeper):
         at, state = None if self.standby is None else self.standby.crossed, self._state
         return at is not None and at.term < state.term == state.log.term_at(at.index + 1)
 
-    def _outrank(self, elsewhere: set[NodeId]) -> None:
-        """Keep the followers in other surroundings from outvoting this leader, once a quorum has confirmed its state.
-
-        Until then the leader may itself have computed something else than the node that acknowledged the commands.
-        """
-        confirmed = self.marks.confirmed
-        if confirmed is None and elsewhere and (self._state.term, elsewhere) != self._marked_for:
-            self._marked_for = self._state.term, elsewhere
-            self.marks.request()
-        outranks = confirmed is not None and self.standby is None and self._replica.may.vouch
-        self._raft.constrain(
-            other_surroundings=frozenset(elsewhere if outranks else ()),
-            is_state_confirmed=confirmed is not None and confirmed.state is not None,
-        )
-
-    def _heirs(self, codes: dict[NodeId, Code]) -> frozenset[NodeId] | None:
-        """Return the members that could serve without this leader, or None if it need not care.
-
-        Otherwise the leader stays in the joint membership, until the state has crossed to the code of the next voters.
-        """
-        deployment = self.deployment
-        if self.standby is not None or deployment is None or deployment.code.environment is None:
-            return None
-        return frozenset(node for node, code in codes.items() if code.may_run(deployment.code))
-
-    def _promotable_standbys(self, reports: dict[NodeId, CodeReport]) -> frozenset[NodeId]:
-        """Return the prepared standbys that would not replace the last voter that can run the code in force.
-
-        A leader that is being drained may be replaced all the same, since it hands over the state first.
-        """
-        membership, silent = (
-            self._state.membership,
-            {peer.id for peer in self._raft.role.peers if peer.silent},
-        )
-        holders = {node for node in membership.ids if node not in reports or reports[node].has_state} - silent
-        is_leaving = (
-            self._heirs({}) is not None and self._state.node in self._context.wal.listed.policy.draining
-        )
-        return frozenset(
-            member.id
-            for member in membership.members
-            if member.id in reports
-            and reports[member.id].stage in (Stage.READY, Stage.OUTDATED)
-            and (
-                not holders
-                or holders & {member.id, *membership.voters} - {member.replaces}
-                or (is_leaving and reports[member.id].stage is Stage.READY)
-            )
-        )
-
     def _notify(self, switching: Switching, reports: dict[NodeId, CodeReport], now: Micros) -> None:
-        state, is_standby = self._state, self.standby is not None and not self._has_begun_with_switch
-        is_due = now >= self._notify_at
-        if is_due:
-            self._notify_at = now + state.settings.election_timeout // _REPEATS_PER_TIMEOUT
-            if state.group == META_GROUP and not self.lacks_helper:
-                self._listed = self._replica.applied, self._applier.group_list.changes
-        waiting = [
-            node for node, each in reports.items() if each.stage is not Stage.RUNS and node != state.node
-        ]
-        for peer in state.peers if is_standby else waiting:
-            stage = reports[peer].stage if peer in reports else Stage.RUNS
-            notice = CodeNotice(
-                state.group,
-                state.term,
-                self.deployment,
-                switching.crossing,
-                stage,
-                not is_standby,
-                self._listed,
-                has_helper=is_standby and not self.lacks_helper,
-            )
-            if is_due or notice != self._notified.get(peer):
-                self._context.send(notice, peer)
-                self._notified[peer] = notice
-            # Without a state, a standby would not learn of new groups.
-            if is_due and state.group == META_GROUP and peer in reports and not reports[peer].has_state:
-                if self._applier.group_list.changes:
-                    self._context.send(self._applier.group_list, peer)
-        if (
-            waiting
-            or is_standby
-            or switching.crossing is not None
-            or self.deployment is None
-            or self._lacks_environment
-        ):
-            self._context.schedule_full_run_at(self._notify_at, now)
+        is_standby = self.standby is not None and not self._has_begun_with_switch
+        notice = CodeNotice(
+            self._state.group,
+            self._state.term,
+            self.deployment,
+            switching.crossing,
+            is_served=not is_standby,
+            has_helper=is_standby and not self.lacks_helper,
+        )
+        is_undecided = self.deployment is None or self._lacks_environment
+        self._followers.notify(notice, reports, now, has_state=not self.lacks_helper, runs_again=is_undecided)
 
 
 def deployer_of(replica: Replica) -> Deployer:

@@ -1,11 +1,9 @@
 """`Standby`: what a replica does while its node's code is not in force."""
 
 import asyncio
-from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
@@ -23,24 +21,28 @@ from raftlog.core.deployment import (
 )
 from raftlog.core.entry import Entry
 from raftlog.core.ids import EntryId, Index, Micros, NodeId
-from raftlog.core.persistent_state import SnapshotMeta
 from raftlog.deploy.codes import Codes, Helper, LocalHelper
+from raftlog.deploy.helper_replay import (
+    STORAGE_ERRORS,
+    Approval,
+    Differs,
+    HelperReplay,
+    ReplayEvents,
+    Unproved,
+)
+from raftlog.deploy.rehearsal_schedule import RehearsalSchedule, Rejection
 from raftlog.deploy.takeover_check import MANUAL, Rejected, TakeoverCheck, advise_return
-from raftlog.deploy.taking_over.old_state import Progress, Setup
+from raftlog.deploy.taking_over.old_state import Setup
 from raftlog.deploy.taking_over.takeover import TakenOver
 from raftlog.machine.applying.faults import OldCodeUnusable
 from raftlog.machine.applying.group_state import RestoredState
-from raftlog.machine.builtin.secret_table import has_calls
-from raftlog.machine.event import Emitted
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.saving.shared_file import SharedFile
-from raftlog.machine.state_kinds import discard_machine, traits_of
+from raftlog.machine.state_kinds import discard_machine
 from raftlog.machine.stored_values.approvals import Approved
-from raftlog.node.applying.rounds import needs_another_round, pause_after_round
 from raftlog.node.reporting.conditions import Notice
-from raftlog.node.results.expected_results import ExpectedResults, OtherHistory
 from raftlog.node.state.replica_state import ReplicaState
-from raftlog.storage import CompactedLog, DiskError, LogDamaged
+from raftlog.storage import DiskError, LogDamaged
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.peer.connection_log import ERROR, WARNING, OnEvent
 from raftlog.util.first_run import first_run, show
@@ -51,101 +53,8 @@ _MAX_ATTEMPTS: Final = 3
 """How often a helper is started before the node waits for a peer's state instead."""
 _MAX_CATCH_UP_ROUNDS: Final = 10
 """The batches after which a helper that cannot keep up with the load counts as caught up. A crossing waits for it."""
-_STALL_TIME: Final[Micros] = 300_000_000
-"""How long a rehearsal may spend on one piece before the log is compacted in spite of it."""
-_MIN_RECHECK_PAUSE: Final[Micros] = 2_000_000
-_MAX_RECHECK_PAUSE: Final[Micros] = 16_000_000
-"""The pause before a rejected class tries a later state doubles between these bounds."""
-_RECHECK_FACTOR: Final = 10
-"""The min pause before a rejected class tries again, in multiples of the failed attempt's duration."""
 _UNPROVED: Final = "it runs in another environment here, and no digest of the state confirms its replay"
 _SEARCH_BYTES: Final = 1 << 20
-_STORAGE_ERRORS: Final = DiskError, LogDamaged, CompactedLog, LocalFailure, OSError
-
-
-class _Unproved(OldCodeUnusable):
-    """A replay cannot be shown to give what was acknowledged, so that repeating it is useless."""
-
-
-class _Differs(_Unproved):
-    """A replay contradicts what was acknowledged."""
-
-
-class _Round(NamedTuple):
-    """A rehearsal with the helper's state at an index."""
-
-    at: Index
-    duration: Micros
-    ended_at: Micros
-    committed: Index
-    """The commit index when the rehearsal ended."""
-
-
-class _Rejection(NamedTuple):
-    """The node's class has failed to take over the state at an index. Commands and timers may remove the cause."""
-
-    at: Index
-    pause: Micros
-    recheck_at: Micros
-
-
-class _Replay:
-    """A helper's state, and how much of it has been verified."""
-
-    def __init__(self, helper: Helper, base: Manifest | None, expected: ExpectedResults | None) -> None:
-        self.helper = helper
-        self.expected = expected
-        self.meta = None if base is None else base.meta
-        """The last entry that the state includes; None for the initial state."""
-        self.digest = 0 if base is None else base.digest
-        self.marked: Marked | None = None
-        self.next_code: Code | None = None
-        """The code of the next entry, once the helper has refused that entry."""
-        self.is_exact = True
-        """Whether the helper has run all entries with their own sources and environment."""
-        self.withheld = deque[tuple[Index, Sequence[Emitted], int]]()
-        """The index, the events and their size, for each entry whose results have yet to be verified."""
-        self.doubtful_at: Index = 0
-        """The last entry with a failure that may be this host's alone."""
-        self._last_command: Index = 0
-        self.results_to = self.state_to = self.index
-        """The indexes up to which a snapshot, the node's own records or the log's digests vouch for the replay."""
-
-    @property
-    def index(self) -> Index:
-        return 0 if self.meta is None else self.meta.last.index
-
-    @property
-    def is_reliable(self) -> bool:
-        """Whether the state may replace that of a node which has really run the commands."""
-        return self.is_exact or min(self.results_to, self.state_to) >= self.index
-
-    @property
-    def trusted_to(self) -> Index:
-        """The index up to which subscribers may get the events."""
-        return self.index if self.is_exact and self.doubtful_at <= self.results_to else self.results_to
-
-    def run_as(self, code: Code) -> None:
-        """Note that the helper runs the entries of a code."""
-        self.is_exact &= self.helper.code is not None and self.helper.code.may_run(code)
-
-    def advance(self, entry: Entry) -> None:
-        """Note the next entry. One without commands is as well verified as the entry before it."""
-        if has_calls(entry):
-            self._last_command = entry.index
-        else:
-            self.results_to += self.results_to == entry.index - 1
-            self.state_to += self.state_to == entry.index - 1
-
-    def confirm(self, logged: Marked | None, at: Index) -> None:
-        """Note that the replay, which is at the index `at`, was compared with the digests of a mark."""
-        if logged is None or self.marked is None or self.marked.index < logged.index:
-            return
-        index = at if self._last_command < logged.index else logged.index
-        if logged.results is not None:
-            self.results_to = max(self.results_to, index)
-        if self.marked.can_compare_state(logged):
-            self.state_to = max(self.state_to, index)
 
 
 class Standby:
@@ -153,6 +62,8 @@ class Standby:
 
     Without a usable helper the standby has no state. It then takes snapshots from the leader. Only if no node can run
     the old code does the node's own class replay the log, and the result must be verified or accepted.
+
+    `HelperReplay` applies and verifies the entries, and `RehearsalSchedule` times the rehearsals.
 
     Invariants: a snapshot of a helper's state is stored only at a switch or a crossing, and only if its digests agree
     with the leader's; the node's own class gets a state only if the next entry in the log names that class.
@@ -181,21 +92,14 @@ class Standby:
         self._takeover = TakeoverCheck(replica, codes, approved)
         self._changed = asyncio.Event()
         self._base: Manifest | None = None
-        self._replay: _Replay | None = None
-        self._published_to: Index = 0
-        """The last entry whose events a replay has added to the node's stream. A retry does not add them again."""
+        self._replay: HelperReplay | None = None
+        self._events = ReplayEvents(replica)
         self._doubted_to: Index = 0
         """The last entry for whose failure a replay was repeated."""
         self._tried: Code | None = None
         self._own_turn_after: Index = 0
         self._searched_to: Index = 0
-        self._busy_since: Micros | None = None
-        self._rehearsed_at: Micros | None = None
-        """When the running rehearsal got its last piece, or was last seen to have converted more rows."""
-        self._converted: tuple[str, float] | None = None
-        self._traits = traits_of(replica.applier.class_versions.newest)
-        self._last_round: _Round | None = None
-        self._rejection: _Rejection | None = None
+        self._rehearsals = RehearsalSchedule(replica)
         self._crossed_state: RestoredState | None = None
         self._looked_at: EntryId | None = None
         """The entry after the base, once it is known not to be a switch to the node's own code."""
@@ -212,7 +116,6 @@ class Standby:
         self.replayed: Marked | None = None
         """The digests of the state that has crossed, if no node could run the old code."""
         self.cannot_cross: EntryId | None = None
-        self.crossing_time: Micros = 0
         self.why_no_state = ""
         """Why no helper follows the log; empty while one does or is starting."""
         self.has_differed = False
@@ -260,6 +163,10 @@ class Standby:
         )
 
     @property
+    def crossing_time(self) -> Micros:
+        return self._rehearsals.duration
+
+    @property
     def approved(self) -> Approved:
         """The losses with which the node's class may take over."""
         return self._takeover.approved
@@ -273,7 +180,7 @@ class Standby:
     @property
     def problem(self) -> str:
         """A sentence about what needs an operator, or ""."""
-        since = self._busy_since
+        since = None if self._replay is None else self._replay.busy_since
         if since is not None and (seconds := (self._context.clock.monotonic() - since) // 1_000_000) >= 10:
             return (
                 f"the old code has spent {seconds} s on the entries after {self._queue.applied}; if a command never "
@@ -331,15 +238,10 @@ class Standby:
         """Keep what the standby from before a fetched snapshot has found out."""
         self._discard(earlier._crossed_state)
         self.learn(earlier.deployment)
-        self.stage, self.crossing_time, self._takeover = (
-            earlier.stage,
-            earlier.crossing_time,
-            earlier._takeover,
-        )
+        self.stage, self._takeover, self._witness = earlier.stage, earlier._takeover, earlier._witness
         self.crossing, self._unusable = earlier.crossing, earlier._unusable
         self.has_differed, self.has_unproved_replay = earlier.has_differed, earlier.has_unproved_replay
-        self._witness, self._last_round = earlier._witness, earlier._last_round
-        self._rejection = earlier._rejection
+        self._rehearsals.continue_from(earlier._rehearsals)
         self._failure = earlier._failure if earlier.stage is Stage.FAILED else ""
 
     async def run(self, base: Manifest | None, code: Code | None, own_turn_after: Index) -> None:
@@ -359,17 +261,17 @@ class Standby:
                 attempts = 0
             except OldCodeUnusable as error:
                 attempts += 1
-                if isinstance(error, _Differs) and self._replay is not None:
-                    await self._take_back_events(self._replay.results_to)
-                if not isinstance(error, _Unproved) and await self._has_replaced_damaged_base():
+                if isinstance(error, Differs) and self._replay is not None:
+                    await self._events.take_back(self._replay.results_to)
+                if not isinstance(error, Unproved) and await self._has_replaced_damaged_base():
                     return
-                if isinstance(error, _Unproved) or self._replay is None or attempts >= _MAX_ATTEMPTS:
+                if isinstance(error, Unproved) or self._replay is None or attempts >= _MAX_ATTEMPTS:
                     self._give_up_state(error)
                     code = None
                 else:
                     self._on_event(f"the helper for the old code has failed: {error}", WARNING)
                     await asyncio.sleep(_RETRY_SECONDS)
-            except _STORAGE_ERRORS as error:
+            except STORAGE_ERRORS as error:
                 if isinstance(error, LogDamaged) and self._base is not None:
                     self._replica.replace_damaged(self._base, error)
                     return
@@ -382,7 +284,7 @@ class Standby:
             finally:
                 if self._replay is not None:
                     self._replay.helper.close()
-                self._replay = self._busy_since = None
+                self._replay = None
 
     async def _has_replaced_damaged_base(self) -> bool:
         """Verify the files of the base's tables after a failure. If one is damaged, this standby ends."""
@@ -426,10 +328,11 @@ class Standby:
             if await self._take_own_turn():
                 return None
             if self._drops_helper:
-                raise _Unproved("it runs in another environment here, and another node has a later snapshot")
+                raise Unproved("it runs in another environment here, and another node has a later snapshot")
             began = self._now
             if has_entries := bool(entries := self._queue.take_entries()):
                 await self._apply_up_to_own_turn(replay, entries)
+            # Only a batch that reaches the end of the log, or is quick, shows that the helper has caught up.
             rounds += replay.index >= self._queue.target_index or self._now - began < self._heartbeat
             if (
                 self._is_asked_to_cross
@@ -443,26 +346,25 @@ class Standby:
                 rounds = 0
             elif not has_entries:
                 await self._wait()
+        # The next code starts from a snapshot, and a stored state counts as verified. So the replay must be proved.
         if replay.index > self._base_index:
             if not replay.is_reliable:
-                raise _Unproved(_UNPROVED)
+                raise Unproved(_UNPROVED)
             switch = await self._switch_after(replay.index)
             if switch is not None and switch.replayed is not None and switch.replayed.state is None:
-                raise _Unproved(
-                    "new code has run some of its commands, and no digest shows with what outcome"
-                )
+                raise Unproved("new code has run some of its commands, and no digest shows with what outcome")
             await self._store(replay)
         if await self._take_own_turn():
             return None
         return replay.next_code
 
-    def _doubt_once(self, replay: _Replay) -> None:
+    def _doubt_once(self, replay: HelperReplay) -> None:
         """Make a leader repeat a replay with an unconfirmed failure, because its state will overrule all others."""
         if self._replica.raft.leads and replay.doubtful_at > max(replay.results_to, self._doubted_to):
             self._doubted_to = replay.doubtful_at
             raise OldCodeUnusable(f"entry {replay.doubtful_at} has a failure that may be this host's alone")
 
-    async def _open(self, code: Code | None) -> _Replay:
+    async def _open(self, code: Code | None) -> HelperReplay:
         """Start a helper at the base snapshot. With None, the node's own class stands in for the old code."""
         applier, folder = self._applier, self._context.scratch
         setup = Setup(
@@ -493,9 +395,9 @@ class Standby:
         expected = None if is_unchecked else self._replica.replay.expected_after(self._base_index)
         if expected is not None:
             expected.compares_writes = code is not None
-        return _Replay(helper, self._base, expected)
+        return HelperReplay(self._replica, helper, self._base, expected, self._events, self.learn)
 
-    async def _apply_up_to_own_turn(self, replay: _Replay, entries: Sequence[Entry]) -> None:
+    async def _apply_up_to_own_turn(self, replay: HelperReplay, entries: Sequence[Entry]) -> None:
         """Stop before a switch to the node's own code, which the helper may run too if only settings differ."""
         for position, entry in enumerate(entries):
             is_later = entry.index > max(self._own_turn_after, self._base_index + 1)
@@ -504,91 +406,16 @@ class Standby:
                 and isinstance(switch := record_in(entry), Switch)
                 and self._applier.gate.may_run(switch.code)
             ):
-                await self._apply(replay, entries[:position])
+                await replay.apply(entries[:position])
                 if replay.next_code is None:
-                    self._compare(replay, switch.marked, "the log's")
+                    replay.compare(switch.marked, "the log's")
                     replay.next_code = switch.code
                 return
-        await self._apply(replay, entries)
-
-    def _compare(self, replay: _Replay, marked: Marked | None, whose: str) -> None:
-        """Compare the helper's digests at its last mark with digests that it has not seen. Raises _Differs."""
-        if marked is not None and replay.marked is not None and (kind := replay.marked.difference(marked)):
-            raise _Differs(f"the old code no longer gives {whose} {kind} here")
-        replay.confirm(marked, replay.index)
-
-    async def _apply(self, replay: _Replay, entries: Sequence[Entry]) -> None:
-        """Pass entries to the helper, check their outcome, and publish their events."""
-        states = () if replay.expected is None else replay.expected.states
-        self._busy_since = self._now
-        progress = await replay.helper.apply(
-            entries, [each.index for each in entries if each.index in states]
-        )
-        self._busy_since, replay.marked = None, progress.marked
-        for entry, replayed in zip(entries, progress.replayed, strict=False):
-            self._check(replay, entry, progress, entry.index - entries[0].index)
-            replay.meta = SnapshotMeta(entry.id, self._state.membership_at(entry.index), entry.log_time)
-            replay.digest = replayed.digest
-            if replayed.may_have_diverged:
-                replay.doubtful_at = entry.index
-            self._queue.on_followed(entry.index)
-            if self._queue.events is not None:
-                replay.withheld.append((entry.index, replayed.emitted, replayed.emitted_size))
-            self._replica.report_applied(entry, replayed.digest, self._now)
-        if progress.replayed and progress.deployment is not None:
-            replay.run_as(progress.deployment.code)
-        if (
-            progress.next_code is not None
-            and (switch := record_in(entries[len(progress.replayed)])) is not None
-        ):
-            replay.confirm(switch.marked, replay.index)  # the helper compares the digests before the code
-        self._publish(replay, replay.trusted_to)
-        self.learn(progress.deployment)
-        if progress.groups is not None:
-            self._applier.adopt_group_list(progress.groups)
-        self._context.schedule_full_run()
-        if progress.difference:
-            raise _Differs(progress.difference)
-        if progress.needed_hash_seed:
-            self._context.hash_seeds.learn(progress.needed_hash_seed)
-            await asyncio.Event().wait()  # until the node restarts
-        replay.next_code = progress.next_code
-
-    def _publish(self, replay: _Replay, last: Index) -> None:
-        """Add the events up to an index to the node's stream."""
-        while (
-            replay.withheld and replay.withheld[0][0] <= last and (events := self._queue.events) is not None
-        ):
-            if (index := replay.withheld[0][0]) == events.end.index:
-                self._published_to = index
-            events.add_events(*replay.withheld.popleft())
-
-    async def _take_back_events(self, after: Index) -> None:
-        """Remove a failed replay's events after an index. They come with the next replay, or with a peer's snapshot."""
-        if self._published_to > after and self._queue.events is not None:
-            await self._queue.events.take_back(after + 1)
-
-    def _check(self, replay: _Replay, entry: Entry, progress: Progress, position: int) -> None:
-        """Compare an entry's outcome with the node's own records. The helper has compared it with the log's."""
-        replayed, expected = progress.replayed[position], replay.expected
-        replay.advance(entry)
-        if (record := record_in(entry)) is not None:
-            replay.confirm(record.marked, entry.index)
-        if expected is None:
-            return
-        try:
-            mismatch = expected.compare(entry, replayed.results, replayed.digest, replayed.state, {})
-        except OtherHistory:
-            replay.expected = None
-            return
-        if mismatch is not None:
-            raise _Differs(f"{mismatch.text}. {self._replica.replay.describe_changes()}".removesuffix(". "))
-        replay.results_to = max(replay.results_to, expected.results_equal_at)
-        replay.state_to = max(replay.state_to, expected.state_equal_at)
+        await replay.apply(entries)
 
     def _give_up_state(self, error: OldCodeUnusable) -> None:
         self.why_no_state = str(error)
-        self.has_differed |= isinstance(error, _Differs)
+        self.has_differed |= isinstance(error, Differs)
         if self._tried is not None and self._tried not in self._unusable:
             self._unusable[self._tried] = str(error)
             self._on_event(f"cannot run the old code, and will take the state from a peer: {error}", {})
@@ -666,10 +493,7 @@ class Standby:
     @property
     def _should_compact(self) -> bool:
         """A fetched snapshot ends a rehearsal, so that a large state under load would never finish one."""
-        converted = self._takeover.converted
-        if self._rehearsed_at is not None and converted != self._converted:
-            self._rehearsed_at, self._converted = self._now, converted
-        is_rehearsing = self._rehearsed_at is not None and self._now - self._rehearsed_at < _STALL_TIME
+        is_rehearsing = self._rehearsals.is_progressing(self._takeover.converted)
         return not is_rehearsing and self._replica.snapshot_schedule.is_log_long
 
     @property
@@ -686,12 +510,12 @@ class Standby:
                 if self.crossing is None or self.crossing.at != crossing.at:
                     return
                 if entries := self._queue.take_entries(up_to=crossing.at.index):
-                    await self._apply(replay, entries)
+                    await replay.apply(entries)
                 else:
                     await self._wait()
-            # Nobody has seen the outcome of the commands that followed a clean stop of all nodes.
-            needed = (crossing.is_complete and crossing.acknowledged_to) or replay.index
-            if min(replay.results_to, replay.state_to) < needed and not self._accepts_replay:
+            needed = replay.needs_proof_to(crossing)
+            if replay.verified_to < needed and not self._accepts_replay:
+                # Another node has recorded more of the results, and may succeed where this node would fail.
                 if (
                     self.evidence.results_known_to < (crossing.acknowledged_to or 0)
                     and not self._has_deferred
@@ -700,7 +524,7 @@ class Standby:
                     self._context.schedule_full_run()
                     return
                 what = "results" if replay.results_to < needed else "state"
-                raise _Unproved(f"no digest of the final {what} is recorded to compare with")
+                raise Unproved(f"no digest of the final {what} is recorded to compare with")
             if self._base is not None and not await self._rehearse(
                 self._context.wal.snapshots.stream(self._base), self._base_index
             ):
@@ -717,7 +541,7 @@ class Standby:
                 f"give what was acknowledged: {error}"
             )
         finally:
-            self._replay = self._busy_since = None
+            self._replay = None
 
     # -- taking over
 
@@ -726,9 +550,10 @@ class Standby:
         return self.may_prepare and (self.stage is Stage.PREPARING or self._is_recheck_due)
 
     @property
-    def _standing_rejection(self) -> _Rejection | None:
+    def _standing_rejection(self) -> Rejection | None:
         """The rejection that is the cause of the stage `FAILED`."""
-        return self._rejection if self.stage is Stage.FAILED and not self.has_unproved_replay else None
+        is_rejected = self.stage is Stage.FAILED and not self.has_unproved_replay
+        return self._rehearsals.rejection if is_rejected else None
 
     @property
     def _is_recheck_due(self) -> bool:
@@ -743,19 +568,17 @@ class Standby:
         rejection = self._standing_rejection
         return self._since if rejection is None else max(self._since, rejection.at + 1)
 
-    def _is_round_due(self, replay: _Replay) -> bool:
+    def _is_round_due(self, replay: HelperReplay) -> bool:
         """Return whether to rehearse with the helper's state, so that a crossing finds few rows changed."""
-        last = self._last_round
-        if last is not None and replay.index < last.committed:
-            return False  # the round would be short only because it misses what was written during the last
+        if self._rehearsals.is_behind_last_round(replay.index):
+            return False
         if (rejection := self._standing_rejection) is not None and replay.index <= rejection.at:
             return False
         if self._should_rehearse:
             return self._state.log.term_at(replay.index) == self._state.term  # no later switch is committed
-        if last is None or self.crossing is not None or replay.next_code is not None:
+        if self.crossing is not None or replay.next_code is not None:
             return False
-        pause = pause_after_round(last.duration, is_linear=not self._traits.shares_rows)
-        is_due = replay.index > last.at and self._now >= last.ended_at + pause
+        is_due = self._rehearsals.is_next_round_due(replay.index)
         # A rehearsal would share its objects with a state that has crossed, and may be about to take over.
         return is_due and self.may_prepare and self.stage is Stage.READY and self._crossed_state is None
 
@@ -771,30 +594,17 @@ class Standby:
         self, pieces: AsyncIterator[bytes | SharedFile], at: Index, *, has_helper: bool = False
     ) -> bool:
         """Return whether the own class can take over the state at an index. A helper's may need further rounds."""
-
-        async def watched() -> AsyncIterator[bytes | SharedFile]:
-            async for piece in pieces:
-                self._rehearsed_at = self._now
-                yield piece
-
         began = self._now
-        try:
-            if await self._take_over(watched(), at, is_rehearsal=True) is None:
+        with self._rehearsals.watching(pieces) as watched:
+            if await self._take_over(watched, at, is_rehearsal=True) is None:
                 return False
-        finally:
-            self._rehearsed_at = None
         if self._standing_rejection is not None:
-            self.stage, self._failure, self._last_round = Stage.PREPARING, "", None
-        earlier, self.crossing_time = self._last_round, self._now - began
-        is_long = needs_another_round(self.crossing_time, earlier and earlier.duration)
-        if (
-            has_helper
-            and self._traits.takes_over_changes
-            and (self._traits.shares_rows or earlier or is_long)
-        ):
-            self._last_round = _Round(at, self.crossing_time, self._now, self._queue.target_index)
-            if self.stage is Stage.READY or is_long:
-                return True
+            self.stage, self._failure = Stage.PREPARING, ""
+            self._rehearsals.forget_rounds()
+        # A long round means a long pause at the crossing, so the standby is ready only after a short one.
+        round = self._rehearsals.note_success(at, began, has_helper=has_helper)
+        if round is not None and (round.is_long or self.stage is Stage.READY):
+            return True
         self.stage = Stage.READY
         self._on_event("its new code can take over the state", {"code": str(self._applier.gate.code)})
         self._context.schedule_full_run()
@@ -810,10 +620,8 @@ class Standby:
         except Rejected as reason:
             if takeover is not self._takeover:  # an operator has approved the loss meanwhile
                 return None
-            earlier = self._rejection
-            pause = _MIN_RECHECK_PAUSE if earlier is None else min(2 * earlier.pause, _MAX_RECHECK_PAUSE)
-            recheck_at = self._now + max(pause, _RECHECK_FACTOR * (self._now - began))
-            self.stage, self._rejection = Stage.FAILED, _Rejection(at, pause, recheck_at)
+            self._rehearsals.note_rejection(at, began)
+            self.stage = Stage.FAILED
             code = self._applier.gate.code
             problem = f"its code {code} cannot take over the state, so the old code stays in force: {reason}"
             if problem != self._failure:
@@ -825,10 +633,10 @@ class Standby:
         self._on_event(f"{problem}. {self._remedy}" if self.has_unproved_replay else problem, ERROR)
         self._context.schedule_full_run()
 
-    async def _cross(self, crossing: Crossing, replay: _Replay | None) -> None:
+    async def _cross(self, crossing: Crossing, replay: HelperReplay | None) -> None:
         """Get the state at the mark into a snapshot and into the own class. Without `replay`, it is the base."""
         self.cannot_cross, self._dropped, taken = None, "", None
-        doubt = "" if replay is None or self.why_no_state else self._describe_doubt(crossing, replay)
+        doubt = "" if replay is None or self.why_no_state else replay.describe_doubt(crossing)
         # Without the old code, only the earlier base has what the new code drops.
         written_by_old_code = self._base if self.why_no_state else None
         unused, self._crossed_state = self._crossed_state, None
@@ -860,7 +668,7 @@ class Standby:
                 # The base may come from an abandoned crossing, in which new code has stood in for the old.
                 self.replayed = await self._takeover.digests_of(taken.state) if crossing.is_orphaned else None
                 self.crossed, self._crossed_state = crossing.at, taken.state
-        except _Unproved:
+        except Unproved:
             raise  # a snapshot of the leader's may yet come in time
         except BaseException:
             self.cannot_cross = crossing.at
@@ -872,72 +680,31 @@ class Standby:
             if taken is not None and taken.state is not self._crossed_state:
                 self._discard(taken.state)
 
-    def _describe_doubt(self, crossing: Crossing, replay: _Replay) -> str:
-        """Say which acknowledged outcomes the leader's replay may have changed unnoticed, or return ""."""
-        needed = (crossing.is_complete and crossing.acknowledged_to) or replay.index
-        verified_to = min(replay.results_to, replay.state_to)
-        if not self._replica.raft.leads or replay.is_exact or verified_to >= needed:
-            return ""
-        return (
-            f"no node was running the code in force, so the entries {verified_to + 1} to {needed} were replayed in "
-            "another environment. No recorded result has changed, but no digest confirms the state: check your data"
-        )
-
     def _discard(self, state: RestoredState | None) -> None:
         """Remove the files of a restored state that will not be used, in the background."""
         if state is not None:
             self._context.start_background(self._context.offload.run(partial(discard_machine, state.machine)))
 
-    async def _agrees_with_leader(self, crossing: Crossing, replay: _Replay | None) -> bool:
+    async def _agrees_with_leader(self, crossing: Crossing, replay: HelperReplay | None) -> bool:
         """Wait for the leader's digests, and compare the helper's. Return False if the crossing has ended."""
         if replay is None or replay.marked is None or crossing.is_orphaned:
             return True
         while (current := self.crossing) is not None and current.at == crossing.at:
             if current.marked is not None:
                 if not self._replica.raft.leads:
-                    self._compare(replay, current.marked, "the leader's")
+                    replay.compare(current.marked, "the leader's")
                     if not replay.is_reliable:
-                        raise _Unproved(_UNPROVED)
+                        raise Unproved(_UNPROVED)
                 return True
             await self._wait()
         return False
 
-    async def _store(
-        self,
-        replay: _Replay,
-        approve: Callable[[AsyncIterator[bytes | SharedFile]], Awaitable[bool]] | None = None,
-    ) -> bool:
-        """Store the helper's state as the new base, unless `approve` returns False after reading the stream."""
-        assert replay.meta is not None, "the initial state needs no snapshot"
-        snapshots = self._context.wal.snapshots
-        writer = snapshots.begin(self._applier.group, replay.meta, id := snapshots.new_id())
-
-        async def written() -> AsyncIterator[bytes | SharedFile]:
-            async for piece in replay.helper.write():
-                await writer.write(piece)
-                yield piece
-
-        manifest = None
-        try:
-            if approve is None:
-                async for _ in written():
-                    pass
-            elif not await approve(written()):
-                return False
-            # The entries that the snapshot covers are never replayed, so their events must be on disk first.
-            self._publish(replay, replay.index)
-            if self._queue.events is not None:
-                await self._queue.events.flush()
-            manifest = self._base = await writer.commit(replay.digest)
-        except _STORAGE_ERRORS:
-            await self._take_back_events(replay.trusted_to)  # the next replay may have another outcome
-            raise
-        finally:
-            if manifest is None:
-                with suppress(DiskError):
-                    await snapshots.remove_attempt(id)
-        self._replica.snapshot_schedule.adopt(manifest)
-        return True
+    async def _store(self, replay: HelperReplay, approve: Approval | None = None) -> bool:
+        """Store the helper's state as the new base, unless `approve` rejects it."""
+        if (manifest := await replay.store(approve)) is not None:
+            self._base = manifest
+            self._replica.snapshot_schedule.adopt(manifest)
+        return manifest is not None
 
     async def _take_own_turn(self) -> bool:
         """Hand the base snapshot to the node's own class if the next entry is a switch to it, and say whether it is."""

@@ -76,6 +76,8 @@ class TakeoverCheck:
     async def digests_of(self, state: RestoredState) -> Marked:
         """Return the digests of a state that the node's class has restored, and that is not in use yet."""
         isolated = self._applier.run_isolated
+        # Both steps may call the user's code: the inner call captures the state and returns a function, and the
+        # outer call runs that function to compute the digest.
         digest = await self._context.offload.run(lambda: isolated(isolated(digest_for_mark, state.machine)))
         return Marked(
             state.at.index, state.digest, digest, serializer_of(self._applier.class_versions.newest)

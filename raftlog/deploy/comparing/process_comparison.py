@@ -48,9 +48,8 @@ from raftlog.storage.snapshots import Manifest
 from raftlog.util.files.private_files import FOLDER_MODE
 from raftlog.util.process import hash_seed
 from raftlog.util.process.process_exit import exit_despite_threads
-from raftlog.util.text import describe_error
 from raftlog.util.worker import ParentProcess, Worker, WorkerEnded, load_machine_factory
-from raftlog.util.worker.calls import Call, Response, dispatch, request_types
+from raftlog.util.worker.calls import Call, request_types, respond
 
 T = TypeVar("T")
 
@@ -370,11 +369,6 @@ class VersionSpec(msgspec.Struct, frozen=True):
     """The folder of the stored class to load; empty to load the current class."""
 
 
-class _Response(Response, frozen=True):
-    refused: str = ""
-    """The reason why the class cannot restore the snapshot, if it cannot."""
-
-
 class VersionProcess:
     """A `Side` of a comparison that runs in a worker process.
 
@@ -430,17 +424,11 @@ class VersionProcess:
         return self.call(Call(_Version.routes, bodies))
 
     def call(self, call: Call[T]) -> T:
-        self._worker.send(call.request)
         try:
-            reply = self._worker.receive(_Response)
+            return call.ask(self._worker, CodeUnusable, SnapshotRefused)
         except WorkerEnded:
             self.has_ended = True
             raise
-        if reply.refused:
-            raise SnapshotRefused(reply.refused)
-        if reply.error:
-            raise CodeUnusable(reply.error)
-        return call.result(reply)
 
 
 class _WrittenState(msgspec.Struct, frozen=True):
@@ -517,15 +505,7 @@ def main() -> None:
     with ExitStack() as files:
         version = _Version(files)
         while (request := node.receive(request_types(_Version))) is not None:
-            try:
-                reply = _Response.of(dispatch(version, request))
-            except SnapshotRefused as error:
-                reply = _Response.of(refused=str(error))
-            except CodeUnusable as error:
-                reply = _Response.of(error=str(error))
-            except Exception as error:  # noqa: BLE001 - whatever a user's module raises
-                reply = _Response.of(error=describe_error(error))
-            node.send(reply)
+            node.send(respond(version, request, SnapshotRefused, CodeUnusable))
             gc.collect()
             if not gc.get_freeze_count():  # or the collection after each request would scan all modules
                 gc.freeze()

@@ -9,7 +9,6 @@ import asyncio
 import gc
 import os
 import shutil
-import signal
 import sys
 import tempfile
 import threading
@@ -17,7 +16,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from itertools import count
 from pathlib import Path
-from queue import Queue, SimpleQueue
+from queue import Queue
 from typing import Any, TypeVar
 
 import msgspec
@@ -40,22 +39,20 @@ from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.values.serialization import USER_ERRORS
 from raftlog.util.process import hash_seed
 from raftlog.util.process.resource_errors import one_thread_executor
-from raftlog.util.text import describe_error
 from raftlog.util.worker import (
     Importable,
-    ParentProcess,
     Worker,
     WorkerEnded,
     describe_machine,
     load_machine_factory,
 )
-from raftlog.util.worker.calls import Call, Response, dispatch, request_types
+from raftlog.util.worker.calls import Call, Response, request_types, respond
+from raftlog.util.worker.process import start_replay_worker
 
 T = TypeVar("T")
 
 _BATCH_BYTES = 4 << 20
 """The bytes of a snapshot that one message carries, roughly."""
-_COLLECT_AFTER = (100_000, 50, 1000)
 
 
 class _Piece(msgspec.Struct, frozen=True, array_like=True):
@@ -184,9 +181,7 @@ class HelperProcess:
         except WorkerEnded as ended:
             self.has_ended = True
             raise OldCodeUnusable(f"its process {ended}") from None
-        if answer.error:
-            raise OldCodeUnusable(answer.error)
-        return call.result(answer)
+        return call.result(answer, OldCodeUnusable)
 
     def release(self, handle: int, folder: str) -> None:
         """Close a state, without waiting."""
@@ -410,30 +405,16 @@ def _load(stored: str, spec: str) -> Callable[[], StateMachine]:
 
 def main() -> None:
     """Respond to requests from standard input until it is closed."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)
-    gc.set_threshold(*_COLLECT_AFTER)
-    node, requests = ParentProcess(), SimpleQueue[Any]()
+    node = start_replay_worker()
+    requests = node.listen(request_types(_States) | _UndoResult, exit_code=0)
 
     def call_undo(method: str, *arguments: object) -> object:
         node.send(_Response.of(arguments, undo_call=method))
         return requests.get().value
 
-    def listen() -> None:  # in a thread, so that an endless command does not outlive the node
-        any_request = request_types(_States) | _UndoResult
-        while (request := node.receive(any_request)) is not None:
-            requests.put(request)
-        os._exit(0)
-
-    threading.Thread(target=listen, name="node", daemon=True).start()
-    states = _States(_ParentsUndo(call_undo))
+    states, unexpected = _States(_ParentsUndo(call_undo)), (*USER_ERRORS, LocalFailure)
     while True:
-        try:
-            response = _Response.of(dispatch(states, requests.get()))
-        except (CodeUnusable, OldCodeUnusable) as error:
-            response = _Response.of(error=str(error))
-        except (*USER_ERRORS, LocalFailure) as error:
-            response = _Response.of(error=describe_error(error))
-        node.send(response)
+        node.send(respond(states, requests.get(), CodeUnusable, OldCodeUnusable, unexpected=unexpected))
 
 
 if __name__ == "__main__":

@@ -3,10 +3,7 @@
 import asyncio
 import gc
 import os
-import queue
-import signal
 import sys
-import threading
 from collections.abc import Iterator
 from decimal import setcontext
 from pathlib import Path
@@ -30,18 +27,15 @@ from raftlog.storage.snapshots import Manifest
 from raftlog.storage.snapshots.writer import SnapshotWriter
 from raftlog.util.text import describe_error
 from raftlog.util.worker import ParentProcess, load_machine_factory
-from raftlog.util.worker.process import lower_priority
+from raftlog.util.worker.process import lower_priority, start_replay_worker
 
 NICE = 5
 """The worker's nice value, which gives it about a quarter of a contended processor. With less, it could starve."""
-_COLLECT_AFTER = (100_000, 50, 1000)
 
 
 def main() -> None:
     """Read one job from standard input, run it, and write the outcome to standard output."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C in a terminal is meant for the node
-    gc.set_threshold(*_COLLECT_AFTER)
-    node = ParentProcess()
+    node = start_replay_worker()
     job = node.receive(SnapshotJob)
     if job is None:
         return
@@ -52,14 +46,7 @@ def main() -> None:
 
 def _receive_stretches(node: ParentProcess, count: int) -> Iterator[Stretch]:
     """Yield the log stretches that the node sends. If the pipe closes, the process exits immediately."""
-    received: queue.SimpleQueue[Stretch] = queue.SimpleQueue()
-
-    def listen() -> None:
-        while (stretch := node.receive(Stretch)) is not None:
-            received.put(stretch)
-        os._exit(1)
-
-    threading.Thread(target=listen, name="node", daemon=True).start()
+    received = node.listen(Stretch, exit_code=1)
     for _ in range(count):
         yield received.get()
 
@@ -102,9 +89,8 @@ def build_snapshot(job: SnapshotJob, stretches: Iterator[Stretch]) -> Manifest:
         code=machine.identity,
         checks_code=machine.identity is not None,
     )
-    applier.gate.checks_digests_after = (
-        sys.maxsize
-    )  # the node has checked them, and compares the outcome with its own
+    # The node has checked the digests in the log, and compares the outcome with its own.
+    applier.gate.checks_digests_after = sys.maxsize
     if not machine.sources and machine.code not in (0, applier.class_versions.code):
         raise UnusableFile(
             f"the code of {machine.module}:{machine.path} has changed since the node was started"

@@ -4,14 +4,18 @@ Messages travel over the subprocess's standard input and output. Each frame is a
 by MessagePack.
 """
 
+import gc
 import os
+import signal
 import struct
 import subprocess
 import sys
 import tempfile
+import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
+from queue import SimpleQueue
 from types import TracebackType
 from typing import BinaryIO, Self, TypeVar, cast
 
@@ -201,6 +205,21 @@ class ParentProcess:
         """Wait for the next message and decode it as `type`. Return None once the parent has closed the channel."""
         return read_frame(self._requests, type)
 
+    def listen(self, type: type[T], *, exit_code: int) -> SimpleQueue[T]:
+        """Receive all further messages in a thread, and exit the process once the parent has closed the channel.
+
+        So not even an endless command outlives the parent.
+        """
+        received = SimpleQueue[T]()
+
+        def receive_all() -> None:
+            while (message := self.receive(type)) is not None:
+                received.put(message)
+            os._exit(exit_code)
+
+        threading.Thread(target=receive_all, name="node", daemon=True).start()
+        return received
+
     def send(self, value: object) -> None:
         """Send a response to the parent."""
         write_frame(self._responses, value)
@@ -227,6 +246,13 @@ class WorkerEnded(Portable, Exception):
         """The worker's exit code, or the negated number of the signal that killed it."""
         self.output = output
         """The end of the worker's standard error, usually a traceback."""
+
+
+def start_replay_worker() -> ParentProcess:
+    """Set up this process for replaying a log into a large state, and return the channel to its parent."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C in a terminal is meant for the parent
+    gc.set_threshold(100_000, 50, 1000)
+    return ParentProcess()
 
 
 def lower_priority(niceness: int = 10) -> None:

@@ -241,10 +241,10 @@ async def test_the_own_class_gets_only_the_state_right_before_its_switch():
         assert replica.take_over.mock_calls == [call(base, state if crossed_at == 6 else None)] * is_due
         # A helper applies everything before the next such switch.
         entries = [entry_naming(each, index) for index, each in enumerate((OWN, None, code), 7)]
-        standby._apply, replay = AsyncMock(), Mock(next_code=None)
+        replay = Mock(next_code=None, apply=AsyncMock())
         await standby._apply_up_to_own_turn(replay, entries)
         expected = (entries[:2], OWN) if code is OWN else (entries, None)
-        assert (standby._apply.call_args.args[1], replay.next_code) == expected
+        assert (replay.apply.call_args.args[0], replay.next_code) == expected
 
 
 async def test_a_standby_ignores_other_crossings_and_older_or_uncommitted_switches():

@@ -13,6 +13,7 @@ from raftlog.admin import Refused
 from raftlog.core.deployment import MARK, Record, Stage, encode_record
 from raftlog.core.ids import META_GROUP
 from raftlog.deploy.codes import LocalHelper
+from raftlog.deploy.helper_replay import HelperReplay
 from raftlog.deploy.standby import Standby
 from raftlog.deploy.switching import Switching
 from raftlog.machine.applying.faults import OldCodeUnusable
@@ -76,9 +77,9 @@ async def test_a_standby_keeps_no_events_of_a_helper_that_differs(world, wrong, 
         await take_back(events, first)
         ends.append(events.end.index)
 
-    compare, take_back, ends = Standby._compare, EventStream.take_back, []
+    compare, take_back, ends = HelperReplay.compare, EventStream.take_back, []
     failures = iter([OldCodeUnusable("the helper has crashed")] * crashes)
-    monkeypatch.setattr(Standby, "_compare", crash_before_the_difference)
+    monkeypatch.setattr(HelperReplay, "compare", crash_before_the_difference)
     monkeypatch.setattr(EventStream, "take_back", take_back_and_note)
 
     async def read_fees(count):

@@ -26,9 +26,8 @@ from raftlog.machine.result import Refusal, Result
 from raftlog.machine.state_kinds import discard_machine
 from raftlog.machine.typed_machine import Machine, public_methods
 from raftlog.util.process.process_exit import exit_despite_threads
-from raftlog.util.text import describe_error
 from raftlog.util.worker import ParentProcess, Worker, WorkerEnded
-from raftlog.util.worker.calls import Call, Response, dispatch, request_types
+from raftlog.util.worker.calls import Call, serve
 
 _CALLS: Final = 40
 """The number of calls that are generated of each method."""
@@ -80,21 +79,14 @@ def check_old_subscribers(machine: type[Machine], before: Deployment, after: Dep
 
 def _find_rejections(machine: type[Machine], sources: Path, spec: str, after: Deployment) -> dict[str, str]:
     """Return a reason for each old method of which some call is rejected."""
-
-    def ask[T](call: Call[T]) -> T:
-        worker.send(call.request)
-        if (response := worker.receive(Response)).error:
-            raise CodeUnusable(response.error)
-        return call.result(response)
-
     with Worker((sys.executable, "-m", __name__), hash_seed=1, own_group=True) as worker:
-        calls = ask(Call(_OldClient.generate, str(sources), spec))
+        calls = Call(_OldClient.generate, str(sources), spec).ask(worker, CodeUnusable)
         signatures, removed = signatures_of(machine, replaced_paths(after)), removed_paths(after)
         responses = [signatures.rejection(body, signature, removed) for body, signature in calls]
         rejected = [
             (body, each) for (body, _), each in zip(calls, responses, strict=True) if each is not None
         ]
-        rewritten = ask(Call(_OldClient.rewrite, rejected))
+        rewritten = Call(_OldClient.rewrite, rejected).ask(worker, CodeUnusable)
     instance, reasons = machine(), dict[str, str]()
     for (old, _), (body, reason) in zip(rejected, rewritten, strict=True):
         if not reason and (method := machine.method_in(body)) is not None:
@@ -142,12 +134,7 @@ class _OldClient:
 
 def main() -> None:
     """Serve the requests of the parent process until it disconnects."""
-    parent, client = ParentProcess(), _OldClient()
-    while (request := parent.receive(request_types(_OldClient))) is not None:
-        try:
-            parent.send(Response.of(dispatch(client, request)))
-        except Exception as error:  # noqa: BLE001 - whatever a user's module raises
-            parent.send(Response.of(error=describe_error(error)))
+    serve(ParentProcess(), _OldClient())
     exit_despite_threads(0)
 
 

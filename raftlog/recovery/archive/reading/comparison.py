@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from functools import partial
 from itertools import chain, islice
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
@@ -36,8 +36,7 @@ from raftlog.recovery.archive.reading.past import Past, ReplayedEntry
 from raftlog.util.process import hash_seed
 from raftlog.util.process.process_exit import exit_despite_threads
 from raftlog.util.worker import ParentProcess, Worker, WorkerEnded
-
-T = TypeVar("T")
+from raftlog.util.worker.calls import Call, Response, serve
 
 MAX_LISTED = 1000
 _BOOKKEEPING = ("client sessions", "time")
@@ -228,16 +227,6 @@ class _Job(msgspec.Struct, frozen=True):
     scratch: str
 
 
-class _Request(msgspec.Struct, frozen=True):
-    method: str
-    question: CommandOutcome | None = None
-
-
-class _Reply(msgspec.Struct, frozen=True):
-    value: bytes = b""
-    failed: str = ""
-
-
 class _RemoteRun:
     """A `Reference` that forwards each call to a worker process."""
 
@@ -245,29 +234,27 @@ class _RemoteRun:
         self._worker = worker
 
     def declared(self) -> Schema:
-        return self._call(_Request("declared"), Schema)
+        return self._call(Call(LocalRun.declared))
 
     def record_ids(self) -> None:
-        self._call(_Request("record_ids"), type(None))
+        self._call(Call(LocalRun.record_ids))
 
     def outcomes(self) -> list[EntryOutcome]:
-        return self._call(_Request("outcomes"), list[EntryOutcome])
+        return self._call(Call(LocalRun.outcomes))
 
     def explain(self, question: CommandOutcome) -> Answer:
-        return self._call(_Request("explain", question), Answer)
+        return self._call(Call(LocalRun.explain, question))
 
     def parts(self) -> dict[str, int]:
-        return self._call(_Request("parts"), dict[str, int])
+        return self._call(Call(LocalRun.parts))
 
-    def _call(self, request: _Request, kind: type[T]) -> T:
-        self._worker.send(request)
+    def _call[T](self, call: Call[T]) -> T:
         try:
-            reply = self._worker.receive(_Reply)
+            return call.ask(self._worker, ArchiveError)
         except WorkerEnded as error:
             raise ReplayFailed(f"the process that runs the archived class {error}") from error
-        if reply.failed:
-            raise ReplayFailed(f"with the archived class: {reply.failed}")
-        return msgspec.msgpack.decode(reply.value, type=kind)
+        except ArchiveError as error:
+            raise ReplayFailed(f"with the archived class: {error}") from None
 
 
 @contextmanager
@@ -308,12 +295,9 @@ def main() -> None:
             scratch=Path(job.scratch),
             old_codes=classes.old_codes,
         ) as past:
-            run = LocalRun(past, job.end)
-            while (request := parent.receive(_Request)) is not None:
-                value = getattr(run, request.method)(*filter(None, [request.question]))
-                parent.send(_Reply(msgspec.msgpack.encode(value)))
+            serve(parent, LocalRun(past, job.end), ArchiveError, unexpected=())
     except ArchiveError as error:
-        parent.send(_Reply(failed=str(error)))
+        parent.send(Response.of(error=str(error)))
     exit_despite_threads(0)
 
 

@@ -11,7 +11,7 @@ from jepsen_like.sim.swarm import FIRST_COMBINED_SEED
 from jepsen_like.sim.swarm.combined import generate_combined_plan
 from jepsen_like.sim.swarm.features import FEATURES
 from raftlog.core.deployment import Code
-from raftlog.deploy.standby import Standby
+from raftlog.deploy.helper_replay import HelperReplay
 
 pytestmark = pytest.mark.slow
 
@@ -38,8 +38,8 @@ def test_only_killed_nodes_need_the_previous_release(stops_cleanly: bool) -> Non
 
 
 def test_a_wrong_replay_that_becomes_the_state_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Standby, "_check", lambda *_: None)
-    monkeypatch.setattr(Standby, "_describe_doubt", lambda *_: "")
+    monkeypatch.setattr(HelperReplay, "_check", lambda *_: None)
+    monkeypatch.setattr(HelperReplay, "describe_doubt", lambda *_: "")
     result = run(library_plan(stops_cleanly=False))
     assert result.oracle in ("F5", "I13"), result.problem
 
