@@ -66,15 +66,21 @@ def result_text(machine: StateMachine, body: bytes, encoded_result: bytes) -> st
         return short_repr(error)
 
 
+def first_state_difference(
+    machine: StateMachine, local_state: Sequence[bytes], other_state: Sequence[bytes]
+) -> tuple[str, object, object] | None:
+    """Return the name and both values of the first attribute or row that differs between two states."""
+    try:
+        return access_to(machine).first_difference(local_state, other_state)
+    except ValueError:  # a replay ended before it recorded its state
+        return None
+
+
 def state_difference(
     machine: StateMachine, local_state: Sequence[bytes], other_state: Sequence[bytes]
 ) -> str:
     """Describe the first attribute or row that differs between two states. Return "" for custom snapshot formats."""
-    try:
-        difference = access_to(machine).first_difference(local_state, other_state)
-    except ValueError:  # a replay ended before it recorded its state
-        difference = None
-    if not difference:
+    if not (difference := first_state_difference(machine, local_state, other_state)):
         return ""
     name, *values = difference
     texts = list(map(repr, values))

@@ -34,7 +34,13 @@ from raftlog.checks.detectors.import_time_reads import (
 )
 from raftlog.checks.detectors.timeout import location_of_work
 from raftlog.checks.diagnosis.line_coverage import called_names, observe_command
-from raftlog.checks.formatting import GENERAL_ADVICE, call_text, result_text, state_difference
+from raftlog.checks.formatting import (
+    GENERAL_ADVICE,
+    call_text,
+    first_state_difference,
+    result_text,
+    state_difference,
+)
 from raftlog.checks.replay import Step, StepTrace, apply_in_steps, is_fault
 from raftlog.core.entry import Entry
 from raftlog.core.ids import Micros
@@ -338,9 +344,10 @@ class ReplayProcess:
                 f"{self._name(local_step)} leaves another state"
                 f" {where}{state_difference(machine, local_trace.state, remote_trace.state)}"
             )
+            name, *_ = first_state_difference(machine, local_trace.state, remote_trace.state) or (None,)
+            if default := next((value for value in self._imported if value.name == name), None):
+                advice = f"it begins as {default.description}: {IMPORT_TIME_ADVICE}"
         known = {value.name: (value.description, IMPORT_TIME_ADVICE) for value in self._imported}
-        if default := next((value for value in self._imported if f": {value.name} is " in text), None):
-            advice = f"it begins as {default.description}: {IMPORT_TIME_ADVICE}"
         diverged_at = first_divergence(local_trace.lines, remote_trace.lines)
         reason = audit.causes.find(
             local_step.index,

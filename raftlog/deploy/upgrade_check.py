@@ -15,8 +15,9 @@ from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequen
 from concurrent.futures import Executor
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 from raftlog.core.deployment import Code
 from raftlog.core.group_list import GroupList, ListedGroup
@@ -34,9 +35,8 @@ from raftlog.deploy.old_code.stored_codes import ACCEPT_RESULTS
 from raftlog.machine.code.dependencies import environment_of
 from raftlog.machine.code.sources import code_of
 from raftlog.machine.routing.key_routes import why_routes_differ
-from raftlog.machine.routing.sharding import call_in, keys_of, shard_rules, why_wrong_shard
+from raftlog.machine.routing.sharding import shard_rules
 from raftlog.machine.saving.stream_format import SnapshotRefused
-from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import method_name_in
 from raftlog.node.replay import spec_of
@@ -55,10 +55,23 @@ from raftlog.util.process.resource_errors import one_thread_executor
 from raftlog.util.units import to_seconds
 from raftlog.util.worker import NotImportable
 
-if TYPE_CHECKING:
-    from raftlog.deploy.comparing.process_comparison import GroupHistory, NotCompared, ProcessComparison
-    from raftlog.deploy.comparing.recorded_results import RecordedResults
-    from raftlog.deploy.comparing.replay import RecordedCommand
+# Lazy, because few starts need these modules and importing them is slow.
+lazy from raftlog.deploy.comparing.process_comparison import (
+    ClassUnusable,
+    GroupHistory,
+    LaterSnapshot,
+    NotCompared,
+    ProcessComparison,
+)
+lazy from raftlog.deploy.comparing.recorded_commands import (
+    MAX_COMMANDS,
+    first_compared,
+    first_misplaced,
+    has_readable_key,
+    recorded_commands,
+)
+lazy from raftlog.deploy.comparing.recorded_results import RecordedResults
+lazy from raftlog.deploy.comparing.replay import RecordedCommand
 
 T = TypeVar("T")
 
@@ -481,8 +494,6 @@ class MachineCheck:
                 check.compared_to = wal.recovered(check.group).last
 
     async def _read_eras(self, wal: Wal, checks: Sequence[UpgradeCheck]) -> None:
-        from raftlog.deploy.comparing.recorded_commands import first_compared
-
         for check in checks:
             if not check.names_code or check.group not in wal.groups():
                 continue
@@ -546,24 +557,14 @@ class MachineCheck:
                     f"that change. In an emergency --accept-code {check.codes} starts it all the same"
                 )
 
-    def _has_readable_key(self, history: "GroupHistory") -> bool:
-        """Return whether the class can compute the key of some recorded command."""
-        for command in self._commands(history):
-            with suppress(NotShardable):
-                if keys_of(call_in(self._machine, command.body), command.body):
-                    return True
-        return False
+    def _find_misplaced(self, history: GroupHistory) -> str:
+        command = first_misplaced(self._machine, self._commands(history), history.shard, self._shards)
+        if command is None:
+            return ""
+        name = method_name_in(command.body)
+        return f"command {command.index}.{command.ordinal} ({name}) now belongs to another shard"
 
-    def _find_misplaced(self, history: "GroupHistory") -> str:
-        for command in self._commands(history):
-            if why_wrong_shard(self._machine, command.body, history.shard, self._shards):
-                name = method_name_in(command.body)
-                return f"command {command.index}.{command.ordinal} ({name}) now belongs to another shard"
-        return ""
-
-    def _commands(self, history: "GroupHistory") -> "list[RecordedCommand]":
-        from raftlog.deploy.comparing.recorded_commands import recorded_commands
-
+    def _commands(self, history: GroupHistory) -> list[RecordedCommand]:
         return recorded_commands(
             self._directory, history.group, history.stretches, history.in_force, self._machine.version
         )[1:]
@@ -661,8 +662,6 @@ class MachineCheck:
         self, session: _Session, wal: Wal, rejecting: UpgradeCheck
     ) -> _Objection | None:
         """Check that the new class finds the keys of all shards where the old class of `rejecting` has put them."""
-        from raftlog.deploy.comparing.process_comparison import ClassUnusable
-
         if self._routing is None:
             return None
         stored = [check.group for check in self.groups if check.group in wal.groups()]
@@ -679,7 +678,8 @@ class MachineCheck:
         if isinstance(session.skipped.get(skipped := (self._routing, _ROUTES)), ClassUnusable):
             # A release may have removed what the old class needs. The recorded commands still show its routes.
             with suppress(UnusableFile, OSError):
-                if await asyncio.to_thread(any, map(self._has_readable_key, histories)):
+                commands = chain.from_iterable(map(self._commands, histories))
+                if await asyncio.to_thread(has_readable_key, self._machine, commands):
                     found = await asyncio.to_thread(
                         next, filter(None, map(self._find_misplaced, histories)), ""
                     )
@@ -739,8 +739,6 @@ class MachineCheck:
 
     async def _check_alone(self, session: _Session, wal: Wal, check: UpgradeCheck) -> _Objection | None:
         """If the old class cannot run, check the new class against the snapshot and the recorded results."""
-        from raftlog.deploy.comparing.process_comparison import ClassUnusable
-
         if not isinstance(reason := session.skipped.get((check, _CLASS)), ClassUnusable):
             return None
         history = self._history(wal, check.group, 0, since=check.era.since)
@@ -755,11 +753,8 @@ class MachineCheck:
 
     def _history(
         self, wal: Wal, group: GroupId, after: Index, max_entries: int | None = None, since: Index = 0
-    ) -> "GroupHistory":
+    ) -> GroupHistory:
         """Locate a group's newest entries after the index `after`, and its snapshots. Both begin at `since`."""
-        from raftlog.deploy.comparing.process_comparison import GroupHistory
-        from raftlog.deploy.comparing.recorded_commands import MAX_COMMANDS, first_compared
-
         recovered = wal.recovered(group)
         snapshots = [each for each in wal.snapshots.all(group) if each.meta.last.index >= since]
         snapshots.sort(key=lambda each: each.meta.last.index)
@@ -778,9 +773,6 @@ class MachineCheck:
     @asynccontextmanager
     async def _comparison(self, check: UpgradeCheck) -> AsyncIterator[_Session | None]:
         """Provide the processes and the time limits for some comparisons, or None if the class cannot be compared."""
-        # Imported late, because few starts need the module and importing it is slow.
-        from raftlog.deploy.comparing.process_comparison import ProcessComparison
-
         try:
             comparison = ProcessComparison(self._directory, spec_of(self._machine))
         except NotImportable as reason:
@@ -820,8 +812,6 @@ class _Session(NamedTuple):
         self, check: UpgradeCheck, name: str, step: Callable[..., T], *arguments: object
     ) -> T | None:
         """Call a method of `comparison` for the check `name`. If that gives no verdict, note why and return None."""
-        from raftlog.deploy.comparing.process_comparison import LaterSnapshot, NotCompared
-
         try:
             return await asyncio.get_running_loop().run_in_executor(self.thread, step, *arguments)
         except LaterSnapshot as reason:  # usual on the last node of an upgrade
@@ -840,10 +830,8 @@ def _recorded_range(wal: Wal, group: GroupId) -> range:
     return range(start + 1, min(records.last.index, recovered.last) + 1)
 
 
-def _recorded_results(wal: Wal, check: UpgradeCheck, seconds: float) -> "RecordedResults | None":
+def _recorded_results(wal: Wal, check: UpgradeCheck, seconds: float) -> RecordedResults | None:
     """Return the results that the previous class has recorded since the snapshot, if there are any."""
-    from raftlog.deploy.comparing.recorded_results import RecordedResults
-
     records, indexes = wal.results.records_of(check.group), _recorded_range(wal, check.group)
     if not indexes or not check.has_recorded(records.header):
         return None

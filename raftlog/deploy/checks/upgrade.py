@@ -313,8 +313,8 @@ def _check_effects(old: type[StateMachine], new: type[StateMachine], history: _H
     """Fail if the sandbox rejects a command of the new class. A comparison ignores what fails with both classes."""
     request = ReplayRequest(history.commands, [], from_snapshot=history.snapshot is not None)
     for answer in _replayer(new, old, history).replay(request).answers:
-        if answer.fault.startswith(f"{OutsideEffect.__name__}: "):
-            raise CheckFailed(answer.fault.partition(": ")[2])
+        if answer.has_outside_effect:
+            raise CheckFailed(answer.fault.removeprefix(f"{OutsideEffect.__name__}: "))
 
 
 def _check(old: type[StateMachine], new: type[StateMachine], history: _History) -> None:

@@ -38,6 +38,7 @@ class _Report:
 
     name: str
     in_force: str = ""
+    spec_in_force: str = ""
     release: str = ""
     findings: list[Finding] = field(default_factory=list)
     check: ReleaseCheck | None = None
@@ -159,6 +160,7 @@ def _check(
         for running, report in zip(cluster.machines, reports, strict=True):
             try:
                 in_force = await cluster.running_class(operator, running)
+                report.spec_in_force = in_force.spec
                 report.in_force = f"{in_force.spec} ({in_force.code})" if in_force.code else in_force.spec
             except NotAvailable as error:
                 report.findings.append(
@@ -213,8 +215,7 @@ def _load(
     report: _Report, running: RunningMachine, spec: str, *, is_first: bool
 ) -> type[StateMachine] | None:
     """Import the new class. Return None, and add the reason to the report, if there is nothing more to check."""
-    old_spec = report.in_force.partition(" ")[0]
-    if (spec := spec or old_spec).startswith("__main__:"):
+    if (spec := spec or report.spec_in_force).startswith("__main__:"):
         remedy = "move the class into a module, and name it with --machine"
         report.findings.append(
             Finding(Severity.UNCHECKED, "everything, because its class is in a script", remedy)
@@ -232,7 +233,7 @@ def _load(
         report.findings.append(Finding(Severity.OBSTACLE, str(error), remedy))
         report.findings.append(Finding(Severity.UNCHECKED, "the state, because the class cannot be loaded"))
         return None
-    if spec == old_spec and spec.partition(".")[0] in BUNDLED:
+    if spec == report.spec_in_force and spec.partition(".")[0] in BUNDLED:
         report.findings.append(Finding(Severity.NOTE, "it is ready-made, so no release of yours changes it"))
         return None
     return machine

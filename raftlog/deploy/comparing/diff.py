@@ -199,10 +199,3 @@ def _paired(old: Iterable[TypeSchema], new: Iterable[TypeSchema]) -> Iterator[tu
         yield from _paired(
             [old_type.parts[name] for name in common], [new_type.parts[name] for name in common]
         )
-
-
-def has_same_structure(old: TypeSchema, new: TypeSchema) -> bool:
-    """Return whether two types have the same structure, ignoring class names."""
-    return (old.kind, list(old.parts)) == (new.kind, list(new.parts)) and all(
-        map(has_same_structure, old.parts.values(), new.parts.values())
-    )

@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -11,7 +12,9 @@ from raftlog.core.ids import GroupId, Index
 from raftlog.core.membership import Membership, encode_membership
 from raftlog.core.versions import Versions
 from raftlog.deploy.comparing.replay import RecordedCommand
-from raftlog.machine.state_machine import MACHINE, MALFORMED_VERSION
+from raftlog.machine.routing.sharding import call_in, keys_of, why_wrong_shard
+from raftlog.machine.shard_key import NotShardable
+from raftlog.machine.state_machine import MACHINE, MALFORMED_VERSION, StateMachine
 from raftlog.node.replay.file_readers import read_entries
 from raftlog.storage.segments.group_index import Stretch
 
@@ -62,6 +65,22 @@ def commands_in(entries: Iterable[Entry], in_force: Membership, old_version: int
         size -= len(commands.popleft().body)
     membership = msgspec.structs.replace(in_force, versions=versions_up_to(in_force.versions, old_version))
     return [RecordedCommand(0, 0, 0, 0, b"", encode_membership(membership)), *commands]
+
+
+def has_readable_key(machine: type[StateMachine], commands: Iterable[RecordedCommand]) -> bool:
+    """Return whether a class can compute the shard key of some command."""
+    for command in commands:
+        with suppress(NotShardable):
+            if keys_of(call_in(machine, command.body), command.body):
+                return True
+    return False
+
+
+def first_misplaced(
+    machine: type[StateMachine], commands: Iterable[RecordedCommand], shard: int, shards: int
+) -> RecordedCommand | None:
+    """Return the first command of a shard that a class sends to another shard."""
+    return next((each for each in commands if why_wrong_shard(machine, each.body, shard, shards)), None)
 
 
 def versions_up_to(versions: Versions, command_version: int) -> Versions:

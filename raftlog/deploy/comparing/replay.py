@@ -39,6 +39,7 @@ from raftlog.machine.event import Emitted, Event
 from raftlog.machine.invalid_defaults import lenient_decoder
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.routing.key_routes import Route, keys_in_state, route_of
+from raftlog.machine.sandbox.calls import OutsideEffect
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.state_kinds import discard_machine
 from raftlog.machine.state_machine import MACHINE, AnswerBeside, ApplyStopped, StateMachine
@@ -88,6 +89,8 @@ class Answer(msgspec.Struct, frozen=True):
     """The leaves of the return value or declared error, and of the command's events and timers."""
     fault: str = ""
     """The undeclared exception, or the reason why the arguments do not match."""
+    has_outside_effect: bool = False
+    """Whether the fault is the sandbox's rejection of the command."""
 
     @property
     def text(self) -> str:
@@ -140,7 +143,8 @@ class Replayer:
         self._snapshot = snapshot
         self.folder = folder
         self._typed_dicts: TypedDicts = ()
-        self._faults: list[str] = []
+        self._faults: list[tuple[str, bool]] = []
+        """The `fault` and the `has_outside_effect` of each fault in the current entry."""
 
     def schema(self) -> Schema:
         """Return the schema of the class. Call this before `replay`, which needs to know the class's typed dicts."""
@@ -211,7 +215,9 @@ class Replayer:
             group=self._group,
             versions=self._versions,
             folder=self.folder,
-            on_fault=lambda fault: self._faults.append(describe_error(fault.cause)),
+            on_fault=lambda fault: self._faults.append(
+                (describe_error(fault.cause), type(fault.cause) is OutsideEffect)
+            ),
             checks_code=False,
         )
         if self._snapshot is not None and from_snapshot:
@@ -242,10 +248,10 @@ class Replayer:
         events = [event for event in applier.emitted if event.ordinal == 0]
         answer_leaves = answer_of(applier.machine, recorded.body, result, events, self._typed_dicts).leaves
         answer_leaves.update(changed_timers(applier))
-        fault = self._faults[0] if result.kind is Kind.FAULT and self._faults else ""
+        fault, has_effect = self._faults[0] if result.kind is Kind.FAULT and self._faults else ("", False)
         if result.kind is Kind.BAD_COMMAND:
             fault = applier.machine.check(recorded.body) or ""
-        return Answer(result.kind, answer_leaves, fault)
+        return Answer(result.kind, answer_leaves, fault, has_effect)
 
     def _state(self, applier: Applier, request: ReplayRequest) -> Leaves:
         state = dict(islice(state_leaves(applier.machine, self._typed_dicts, request.tables), _MAX_LEAVES))

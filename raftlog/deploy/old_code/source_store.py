@@ -43,7 +43,7 @@ from raftlog.machine.code.sources import (
 )
 from raftlog.machine.state_machine import StateMachine
 from raftlog.past.stored_imports import serve_stored_imports
-from raftlog.util.files.fsync import sync_file, write_in_steps
+from raftlog.util.files.fsync import sync_file, sync_path, write_in_steps
 from raftlog.util.files.private_files import FILE_MODE, FOLDER_MODE
 from raftlog.util.files.stray_files import list_folder
 from raftlog.util.worker import importing_machine
@@ -222,14 +222,15 @@ class SourceStore:
         if is_intact:
             (unfinished / _INDEX).replace(target / _INDEX)
             unfinished.rmdir()
-            _sync_folders(target)
+            sync_path(target)
             return
         for source in self._sources:
             content = source.text.encode(errors="surrogatepass")
             _write_file(unfinished / f"{source.name}.py", content)
         shutil.rmtree(target, ignore_errors=True)
         unfinished.rename(target)
-        _sync_folders(target, self._folder, self._folder.parent)
+        for folder in (target, self._folder, self._folder.parent):
+            sync_path(folder)
 
 
 def _read_index(folder: Path) -> StoredClass | None:
@@ -285,7 +286,7 @@ def store_dropped(directory: Path, group: GroupId, index: Index, attributes: Ite
     except BaseException:
         file.unlink(missing_ok=True)
         raise
-    _sync_folders(folder)
+    sync_path(folder)
     for old in sorted(folder.glob("dropped-*.msgpack"))[:-_MAX_CLASSES]:
         old.unlink()
     return file
@@ -363,15 +364,6 @@ def _write_file(file: Path, content: bytes | Iterable[bytes]) -> None:
             write_in_steps(target, piece, _UNSYNCED_BYTES)
         target.flush()
         sync_file(descriptor)
-
-
-def _sync_folders(*folders: Path) -> None:
-    for folder in folders:
-        descriptor = os.open(folder, os.O_RDONLY)
-        try:
-            sync_file(descriptor)
-        finally:
-            os.close(descriptor)
 
 
 def _has_sources(machine: type[StateMachine]) -> bool:

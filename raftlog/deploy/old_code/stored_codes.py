@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -17,9 +16,7 @@ from raftlog.machine.code.dependencies import environment_of
 from raftlog.machine.code.sources import BUNDLED, pin, sources_of
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.stored_values.approvals import Approved, approved_by
-
-if TYPE_CHECKING:
-    from raftlog.deploy.old_code.helper import HelperProcess
+lazy from raftlog.deploy.old_code.helper import HelperProcess  # few starts need it
 
 ACCEPT_RESULTS = "results"
 """The value of `--accept-code` that approves changed results in advance."""
@@ -70,8 +67,6 @@ class StoredCodes:
         return approved_by(self._accepted, code)
 
     async def open(self, setup: Setup) -> Helper:
-        from raftlog.deploy.old_code.helper import HelperProcess  # few starts need it
-
         assert setup.code is not None, "the node's own class needs no process"
         code: Code = setup.code
         if code.id:

@@ -129,7 +129,7 @@ async def test_accepting_all_results_starts_no_comparison_and_accepts_no_rename(
 ) -> None:
     data = tmp_path / "n1"
     await sell(data, shop())
-    monkeypatch.delattr("raftlog.deploy.comparing.process_comparison.ProcessComparison")
+    monkeypatch.delattr("raftlog.deploy.upgrade_check.ProcessComparison")
     renamed = shop(REWRITES["a renamed attribute"])
     async with Server(options(data, renamed.Shop, accept_code="results")) as server:
         await until(lambda: "Shop has turnover instead" in str(server.status()))

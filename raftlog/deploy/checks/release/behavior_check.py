@@ -2,7 +2,7 @@
 
 import threading
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -13,11 +13,9 @@ from raftlog.deploy.comparing.process_comparison import (
     NotCompared,
     ProcessComparison,
 )
-from raftlog.deploy.comparing.recorded_commands import commands_in
+from raftlog.deploy.comparing.recorded_commands import commands_in, first_misplaced, has_readable_key
 from raftlog.deploy.old_code.stored_codes import ACCEPT_RESULTS
 from raftlog.machine.code.sources import code_of
-from raftlog.machine.routing.sharding import call_in, keys_of, why_wrong_shard
-from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import method_name_in
 from raftlog.node.replay import spec_of
@@ -69,11 +67,10 @@ def check_keys(
     """Yield a call that a class sends away from its data. Without old sources, only recorded commands show that."""
     moved, has_key, why_not_compared = "", False, "no node has the sources of the code in force"
     for history in histories:
-        for command in commands_in(history.entries, history.in_force, machine.version)[1:]:
-            with suppress(NotShardable):
-                has_key = has_key or bool(keys_of(call_in(machine, command.body), command.body))
-            if not moved and why_wrong_shard(machine, command.body, history.shard, shards):
-                moved = f"a recorded call of {method_name_in(command.body)} now belongs to another shard"
+        commands = commands_in(history.entries, history.in_force, machine.version)[1:]
+        has_key = has_key or has_readable_key(machine, commands)
+        if not moved and (command := first_misplaced(machine, commands, history.shard, shards)) is not None:
+            moved = f"a recorded call of {method_name_in(command.body)} now belongs to another shard"
     try:
         if before is not None:
             moved, why_not_compared = comparison.find_moved_key(before, histories, shards) or moved, ""
