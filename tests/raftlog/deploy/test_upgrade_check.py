@@ -27,6 +27,7 @@ from raftlog.core.ids import META_GROUP
 from raftlog.core.membership import Membership
 from raftlog.core.placement import Placement
 from raftlog.core.settings import Settings
+from raftlog.deploy.extension import Deploy
 from raftlog.deploy.old_code.source_store import SourceStore, read_stored_sources
 from raftlog.deploy.upgrade_check import MachineCheck, UpgradeChecks
 from raftlog.machine.calls import encode_call
@@ -253,7 +254,7 @@ async def deploy(
     """Start some nodes with a class whose results are approved, and wait until the class is in force."""
     servers = await start_all(stack, directory, ports, machine=module.Shop, accept_code="results")
     for server in servers:
-        store = SourceStore(server.folder, module.Shop)
+        store = SourceStore(server._context.directory.folder, module.Shop)
         await until(lambda store=store: store.previous_class() is None, 60)
     return servers
 
@@ -373,7 +374,9 @@ async def test_a_node_is_not_ready_and_holds_the_version_until_its_second_check_
         for server in servers:
             assert not server.status().serving
             assert "entries that it missed: 0 of 1 groups" in why_not_ready(server.status())
-            assert SourceStore(server.folder, new.Shop).previous_class(), "a restart would check again"
+            assert SourceStore(server._context.directory.folder, new.Shop).previous_class(), (
+                "a restart would check again"
+            )
         gates[0].set()
         await until(lambda: any(server.node.serving for server in servers), 60)
         async with servers[0].client() as client:
@@ -384,7 +387,7 @@ async def test_a_node_is_not_ready_and_holds_the_version_until_its_second_check_
         for server in servers:
             await until(partial(has_migrated, server), 60)
             await until(lambda server=server: why_not_ready(server.status()) is None, 60, interval=0.2)
-            assert SourceStore(server.folder, new.Shop).previous_class() is None
+            assert SourceStore(server._context.directory.folder, new.Shop).previous_class() is None
 
 
 async def with_leader(change, *arguments, **options) -> None:
@@ -426,11 +429,14 @@ async def test_a_shard_without_a_quorum_keeps_only_its_own_check_waiting(shop: E
         waiting = next(
             server for server in servers if "cannot be compared" in str(server.status().impairments)
         )
-        stores = [SourceStore(waiting.folder, new.Shop, group) for group in waiting.node.groups()[1:]]
+        stores = [
+            SourceStore(waiting._context.directory.folder, new.Shop, group)
+            for group in waiting.node.groups()[1:]
+        ]
         assert any(store.previous_class() for store in stores), "a restart would check again"
 
         await with_leader(waiting.node.machines.remove, "shop")
-        await until(lambda: not any(server._runner._pending_checks for server in servers), 60)
+        await until(lambda: not any(server.node.extension(Deploy)._pending_checks for server in servers), 60)
         await until(lambda: all(server.node.serving for server in servers), 60)
 
 
@@ -464,11 +470,11 @@ async def test_a_class_that_moves_keys_starts_neither_with_nor_without_replicas(
     keyed_by("call.number // 10")
     for server, call in ((holder, r"the recorded command Shop.bill\(1"), (router, "this call is an example")):
         with pytest.raises(CannotServe, match=f"^the state machine shop: .*{call}"):
-            async with Server(options(server.folder)):
+            async with Server(options(server._context.directory.folder)):
                 pass
     keyed_by("str(call.number)")
-    async with Server(options(router.folder)):
-        assert len(list((router.folder / "code-shards-1").iterdir())) == 2
+    async with Server(options(router._context.directory.folder)):
+        assert len(list((router._context.directory.folder / "code-shards-1").iterdir())) == 2
 
 
 async def has_migrated(server: Server) -> bool:
