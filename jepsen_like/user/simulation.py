@@ -18,7 +18,7 @@ from raftlog.core.placement import DEFAULT_REPLICAS
 from raftlog.machine.builtin.groups import MachineNotChanged
 from raftlog.machine.call_errors import CallError
 from raftlog.shards.extension import Shards
-from raftlog.shards.splitting.driver import CANNOT_BE_DIVIDED
+from raftlog.shards.splitting.driver import is_indivisible
 from raftlog.testing.network import NetworkConditions
 
 _SPEC = "user"
@@ -77,7 +77,7 @@ class UserSimulation(Simulation):
         if self.is_split_into(shards) or world.problem is not None or world.trace.closed:
             return
         for problem in (*dict(listed.cancelled_splits).values(), *(split.problem for split in listed.splits)):
-            if CANNOT_BE_DIVIDED in problem:
+            if is_indivisible(problem):
                 world.fail_run(Violation("split", problem))
                 return
         host = world.leader()

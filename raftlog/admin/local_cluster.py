@@ -42,7 +42,7 @@ from raftlog.client.cluster_file import ClusterFailed as ClusterFailed
 from raftlog.core.ids import ClusterId, NodeId
 from raftlog.machine.routing.naming import SHORT_NAMES, MachineFlag, spec_of_class, why_not_importable
 from raftlog.node.membership.removal import EXIT_CODE
-from raftlog.node.results import REPLAY_DIFFERS_TEXT
+from raftlog.node.reporting.conditions import Problem
 from raftlog.storage.directory.identity import nesting_warning
 from raftlog.storage.local_disk import is_locked
 from raftlog.util.clock import SystemClock, keep_time_running, monotonic_seconds
@@ -328,9 +328,9 @@ class LocalCluster:
         serving_since: dict[str, float] = {}
 
         def is_serving(node: NodeProcess, status: StatusReply | None) -> bool:
-            for problem in () if status is None or status.serving else status.impairments:
-                if problem.startswith(REPLAY_DIFFERS_TEXT):
-                    raise ReplayDiffers(f"{node.entry.name}: {problem}")
+            for condition in () if status is None or status.serving else status.conditions:
+                if condition.name == Problem.REPLAY_DIFFERS:
+                    raise ReplayDiffers(f"{node.entry.name}: {condition.sentence}")
             if status is not None and (cause := why_rejected(status)):
                 raise CodeRejected(f"{node.entry.name}: {cause}")
             if status is None or not status.serving:

@@ -49,6 +49,11 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
     """How long a running move has made no progress; 0 until that is reported."""
 
     @property
+    def is_held(self) -> bool:
+        """Whether the move waits for an archive."""
+        return self.reason == HELD
+
+    @property
     def percent(self) -> int:
         """The estimated progress. A move is never complete while it is listed."""
         return min(100 * self.copied // self.size, 99) if self.size else 0

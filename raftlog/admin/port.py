@@ -19,6 +19,8 @@ from raftlog.util.clock import grpc_timeout
 from raftlog.util.picklable_error import Portable
 
 _NO_ANSWER_CODES = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
+STILL_EXPORTING = "it is still exporting the rows"
+"""How the reason for `StillExporting` begins. The protocol has no field for that error, so the words must stay."""
 
 
 class Unreachable(Portable, Exception):
@@ -28,6 +30,10 @@ class Unreachable(Portable, Exception):
         super().__init__(f"no node responds at {address}: {reason}")
         self.address = address
         self.reason = reason
+
+
+class StillExporting(Unreachable):
+    """A node has the requested snapshot, but needs more time for the copy without the files of tables."""
 
 
 class Refused(Exception):
@@ -100,7 +106,7 @@ class GrpcAdminPort:
 def error_for_status(address: str, code: grpc.StatusCode, reason: str) -> Unreachable | Refused:
     """Return the error that stands for the status with which a request to `address` failed."""
     if code in _NO_ANSWER_CODES:
-        return Unreachable(address, reason)
+        return (StillExporting if STILL_EXPORTING in reason else Unreachable)(address, reason)
     if code is grpc.StatusCode.NOT_FOUND:
         return Absent(f"{address}: {reason}")
     return (Forbidden if code in DENIED else Refused)(f"{address} rejected the request: {reason}")

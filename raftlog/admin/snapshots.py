@@ -1,14 +1,14 @@
 """Asks a node to take a snapshot, and downloads snapshots from nodes.
 
 `take_snapshot` serves `raftlog snapshot`, the console, backups and archivers. Backups and archivers then download
-the snapshot with `fetch_manifest` and `fetch_parts`, which verify what they receive.
+the snapshot with a `SnapshotDownload`, which verifies what it receives.
 """
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
-from typing import Protocol
+from dataclasses import dataclass
 
-from raftlog.admin import SnapshotProgress, TakenSnapshot, Unreachable
+from raftlog.admin import Operator, SnapshotProgress, TakenSnapshot, Unreachable
 from raftlog.core.ids import ClusterId, GroupId, Index
 from raftlog.machine.saving.stream_format import SnapshotHead, SnapshotRefused, StreamReader
 from raftlog.storage.errors import LogDamaged, StorageRefused
@@ -20,40 +20,8 @@ _POLL_SECONDS = 0.1
 _RETRY_SECONDS = 0.5
 _PIECE_TRIES = 5
 _MAX_HEAD_BYTES = 8 << 20
-STILL_EXPORTING = "it is still exporting the rows"
-"""How a node says that it has a snapshot, but needs more time for the copy without the files of tables."""
 WRITING_STALL_SECONDS = 3_600.0
 """How long a snapshot may be in progress without growing: a worker process replays the log before it writes."""
-
-
-class Snapshotter(Protocol):
-    """A client that can request snapshots: an `Operator`, or its stand-in in simulations."""
-
-    async def snapshot(
-        self,
-        address: str,
-        group: GroupId,
-        *,
-        covers: Index = 0,
-        linearizable: bool = False,
-        stays: bool = False,
-    ) -> SnapshotProgress:
-        """Ask a node to take a snapshot, and return the progress, like `Operator.snapshot`."""
-        ...
-
-
-class SnapshotReader(Snapshotter, Protocol):
-    """A client that can request and download snapshots: an `Operator`, or its stand-in in simulations."""
-
-    async def manifest(self, address: str, group: GroupId) -> bytes:
-        """Return the encoded manifest of a node's newest snapshot of a group."""
-        ...
-
-    async def piece(
-        self, address: str, group: GroupId, snapshot: int, part: int, offset: int, length: int
-    ) -> bytes:
-        """Read a byte range of a snapshot part, without verifying it."""
-        ...
 
 
 class NoSnapshot(Exception):
@@ -65,7 +33,7 @@ class BadResponse(Exception):
 
 
 async def take_snapshot(
-    operator: Snapshotter,
+    operator: Operator,
     address: str,
     group: GroupId,
     *,
@@ -112,96 +80,97 @@ async def take_snapshot(
         )
 
 
-async def fetch_manifest(
-    operator: SnapshotReader, address: str, cluster: ClusterId, group: GroupId, min_index: Index
-) -> Manifest:
-    """Download and verify the manifest of a node's newest snapshot, which must cover the index `min_index`.
+@dataclass(frozen=True, slots=True)
+class SnapshotDownload:
+    """Downloads and verifies a snapshot of one group from one node."""
 
-    Raises:
-        BadResponse: the manifest is corrupt, too old, or from another cluster or group.
-        Unreachable, Refused: the node did not respond, or rejected the request.
-    """
-    return verify_manifest(await operator.manifest(address, group), address, cluster, group, min_index)
+    operator: Operator
+    address: str
+    cluster: ClusterId
+    group: GroupId
 
+    async def manifest(self, min_index: Index) -> Manifest:
+        """Download and verify the manifest of the node's newest snapshot, which must cover the index `min_index`.
 
-def verify_manifest(
-    encoded: bytes, address: str, cluster: ClusterId, group: GroupId, min_index: Index
-) -> Manifest:
-    """Decode a manifest that a node has sent. Raises BadResponse like `fetch_manifest`."""
-    try:
-        manifest = decode_manifest(encoded, f"the manifest of {address}")
-    except (LogDamaged, StorageRefused) as error:
-        raise BadResponse(str(error)) from None
-    if (manifest.cluster, manifest.group) != (cluster, group):
-        raise BadResponse(f"{address} gave {manifest} of another cluster or group")
-    if manifest.meta.last.index < min_index:
-        raise BadResponse(f"{address} gave {manifest}, which does not reach {min_index}")
-    return manifest
+        Raises:
+            BadResponse: the manifest is corrupt, too old, or from another cluster or group.
+            StillExporting: the node needs more time.
+            Unreachable, Refused: the node did not respond, or rejected the request.
+        """
+        return self.verify(await self.operator.manifest(self.address, self.group), min_index)
 
-
-async def fetch_parts(
-    operator: SnapshotReader,
-    address: str,
-    manifest: Manifest,
-    numbers: Iterable[int] | None = None,
-    on_bytes: Callable[[int], None] = lambda done: None,
-) -> AsyncGenerator[bytes]:
-    """Download, verify and yield the part files of a snapshot: those with these numbers (from 1), or all.
-
-    Raises the same errors as `fetch_manifest`.
-    """
-    done, size = 0, PieceSize()
-    for number in range(1, len(manifest.parts) + 1) if numbers is None else numbers:
-        part, content = manifest.parts[number - 1], bytearray()
-        while len(content) < part.length:
-            piece = await _fetch_piece(operator, address, manifest, number, len(content), size)
-            if not piece:
-                break  # the part will not fit its checksum
-            content += piece
-            done += len(piece)
-            on_bytes(done)
-        whole = bytes(content)
-        if not part.matches(whole):
-            raise BadResponse(f"{address} gave part {number} of {manifest} damaged")
-        yield whole
-
-
-async def read_head(
-    address: str, group: GroupId, parts: AsyncIterator[bytes]
-) -> tuple[SnapshotHead, list[bytes]]:
-    """Read the head of a snapshot. Return the head and the parts consumed, usually one.
-
-    Raises:
-        BadResponse: the head of the snapshot is unreadable.
-    """
-    fetched: list[bytes] = []
-    problem = "it is empty"
-    async for part in parts:
-        fetched.append(part)
+    def verify(self, encoded: bytes, min_index: Index) -> Manifest:
+        """Decode a manifest that the node has sent. Raises BadResponse like `manifest`."""
         try:
-            return StreamReader(fetched).head(), fetched
-        except SnapshotRefused as error:
-            problem = str(error)
-            if sum(map(len, fetched)) > _MAX_HEAD_BYTES:
-                break
-    raise BadResponse(f"{address} gave a snapshot of group {group} that cannot be read: {problem}")
+            manifest = decode_manifest(encoded, f"the manifest of {self.address}")
+        except (LogDamaged, StorageRefused) as error:
+            raise BadResponse(str(error)) from None
+        if (manifest.cluster, manifest.group) != (self.cluster, self.group):
+            raise BadResponse(f"{self.address} gave {manifest} of another cluster or group")
+        if manifest.meta.last.index < min_index:
+            raise BadResponse(f"{self.address} gave {manifest}, which does not reach {min_index}")
+        return manifest
 
+    async def parts(
+        self,
+        manifest: Manifest,
+        numbers: Iterable[int] | None = None,
+        on_bytes: Callable[[int], None] = lambda done: None,
+    ) -> AsyncGenerator[bytes]:
+        """Download, verify and yield the part files of a snapshot: those with these numbers (from 1), or all.
 
-async def _fetch_piece(
-    operator: SnapshotReader, address: str, manifest: Manifest, number: int, offset: int, size: PieceSize
-) -> bytes:
-    """Download the next piece of a part, with retries. The piece size adapts to the speed of the link."""
-    rest, loop = manifest.parts[number - 1].length - offset, asyncio.get_running_loop()
-    for tries_left in reversed(range(_PIECE_TRIES)):
-        length, begun = min(size.bytes, rest), loop.time()
-        try:
-            piece = await operator.piece(address, manifest.group, manifest.id.value, number, offset, length)
-        except Unreachable:
-            size.record_failure()
-            if not tries_left:
-                raise
-            await asyncio.sleep(_RETRY_SECONDS)
-        else:
-            size.record_arrival(len(piece), loop.time() - begun)
-            return piece
-    raise AssertionError("the last try returns or raises")
+        Raises the same errors as `manifest`.
+        """
+        done, size = 0, PieceSize()
+        for number in range(1, len(manifest.parts) + 1) if numbers is None else numbers:
+            part, content = manifest.parts[number - 1], bytearray()
+            while len(content) < part.length:
+                piece = await self._fetch_piece(manifest, number, len(content), size)
+                if not piece:
+                    break  # the part will not fit its checksum
+                content += piece
+                done += len(piece)
+                on_bytes(done)
+            whole = bytes(content)
+            if not part.matches(whole):
+                raise BadResponse(f"{self.address} gave part {number} of {manifest} damaged")
+            yield whole
+
+    async def read_head(self, parts: AsyncIterator[bytes]) -> tuple[SnapshotHead, list[bytes]]:
+        """Read the head of a snapshot. Return the head and the parts consumed, usually one.
+
+        Raises:
+            BadResponse: the head of the snapshot is unreadable.
+        """
+        fetched: list[bytes] = []
+        problem = "it is empty"
+        async for part in parts:
+            fetched.append(part)
+            try:
+                return StreamReader(fetched).head(), fetched
+            except SnapshotRefused as error:
+                problem = str(error)
+                if sum(map(len, fetched)) > _MAX_HEAD_BYTES:
+                    break
+        raise BadResponse(
+            f"{self.address} gave a snapshot of group {self.group} that cannot be read: {problem}"
+        )
+
+    async def _fetch_piece(self, manifest: Manifest, number: int, offset: int, size: PieceSize) -> bytes:
+        """Download the next piece of a part, with retries. The piece size adapts to the speed of the link."""
+        rest, loop = manifest.parts[number - 1].length - offset, asyncio.get_running_loop()
+        for tries_left in reversed(range(_PIECE_TRIES)):
+            length, begun = min(size.bytes, rest), loop.time()
+            try:
+                piece = await self.operator.piece(
+                    self.address, manifest.group, manifest.id.value, number, offset, length
+                )
+            except Unreachable:
+                size.record_failure()
+                if not tries_left:
+                    raise
+                await asyncio.sleep(_RETRY_SECONDS)
+            else:
+                size.record_arrival(len(piece), loop.time() - begun)
+                return piece
+        raise AssertionError("the last try returns or raises")

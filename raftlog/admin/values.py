@@ -13,7 +13,7 @@ from raftlog.core.group_list import GroupList
 from raftlog.core.ids import ClusterId, GroupId, Index, Micros, NodeId, Term
 from raftlog.core.membership import MembershipAt
 from raftlog.core.ready import ChangeRefused, Proposed
-from raftlog.core.split import Split
+from raftlog.core.split import PREPARING, Split
 from raftlog.core.status import StatesCompared
 from raftlog.machine.routing.split_risks import Finding
 
@@ -84,6 +84,11 @@ class SplitStatus(msgspec.Struct, frozen=True, kw_only=True):
     problem: str = ""
     """Why the split waits, or was cancelled."""
     list_changes: int = 0
+
+    @property
+    def is_preparing(self) -> bool:
+        """Whether the split only waits for nodes that divide tables. The group list stores that only as text."""
+        return self.problem.startswith(PREPARING)
 
     @classmethod
     def of(cls, split: Split, listed: GroupList, *, has_begun: bool = True) -> SplitStatus:

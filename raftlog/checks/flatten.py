@@ -18,11 +18,12 @@ from msgspec.inspect import TypedDictType
 
 from raftlog.add_ons import offered
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.call_errors import is_invalid_argument
 from raftlog.machine.errors import sent_fields
 from raftlog.machine.routing.key_routes import last_of
 from raftlog.machine.state_kinds import traits_of
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.typed_machine import INVALID_ARGUMENT, Machine, machine_methods, method_name_in
+from raftlog.machine.typed_machine import Machine, machine_methods, method_name_in
 from raftlog.machine.values.nodes import walk_type
 from raftlog.machine.values.object_fields import field_names
 from raftlog.machine.values.ordered_sets import in_order
@@ -161,7 +162,7 @@ def pending_timers(applier: Applier) -> Iterator[tuple[str, str]]:
     }
     for name, call in calls.items():
         problem = applier.machine.check(call)  # a timer runs without validation
-        yield f"{PENDING}{name}", "fit" if not problem or problem.startswith(INVALID_ARGUMENT) else problem
+        yield f"{PENDING}{name}", "fit" if not problem or is_invalid_argument(problem) else problem
 
 
 COLUMNS = " (columns)"

@@ -386,7 +386,7 @@ class Standby:
 
     async def _has_replaced_damaged_base(self) -> bool:
         """Verify the files of the base's tables after a failure. If one is damaged, this standby ends."""
-        if (base := self._base) is not None and self._replica.snapshot_schedule.has_table_files(base):
+        if (base := self._base) is not None and self._replica.snapshot_schedule.space.has_table_files(base):
             try:
                 await self._context.wal.snapshots.verify(base)
             except LogDamaged as damage:

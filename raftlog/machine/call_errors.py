@@ -170,6 +170,16 @@ class ArgumentsRefused(ValueError):
     """A method name or its JSON arguments do not match the state machine."""
 
 
+def is_invalid_argument(reason: str) -> bool:
+    """Return whether a rejection is for an invalid argument. Results are stored and sent without a field for that."""
+    return reason.startswith(INVALID_ARGUMENT)
+
+
+def is_not_in_force(reason: str) -> bool:
+    """Return whether only another class can run a rejected call. Results have no field for that either."""
+    return reason.startswith(NOT_IN_FORCE)
+
+
 def call_error(method: str, result: Result) -> CallError:
     """Return the exception for a result that is neither a value nor a declared error."""
     match result.kind:
@@ -178,9 +188,9 @@ def call_error(method: str, result: Result) -> CallError:
         case Kind.FAULT:
             default_refusal = Refusal(UNEXPLAINED_FAULT)
             return MachineFault(method, _read_refusal(result) if result.body else default_refusal)
-        case Kind.BAD_COMMAND | Kind.FAILED if _read_refusal(result).reason.startswith(INVALID_ARGUMENT):
+        case Kind.BAD_COMMAND | Kind.FAILED if is_invalid_argument(_read_refusal(result).reason):
             return InvalidArgument(method, _read_refusal(result))
-        case Kind.FAILED if _read_refusal(result).reason.startswith(NOT_IN_FORCE):
+        case Kind.FAILED if is_not_in_force(_read_refusal(result).reason):
             return BadCommand(method, _read_refusal(result))
         case Kind.BAD_COMMAND if result == KEY_REUSED:
             # The stored text cannot change, and omits that a retry looks different after some releases.

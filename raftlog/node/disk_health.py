@@ -158,7 +158,7 @@ class DiskMonitor:
         try:
             while self._context.wal.full:
                 for replica in list(self._replicas.values()):
-                    await replica.snapshot_schedule.free_space()
+                    await replica.snapshot_schedule.compact(or_take_snapshot=True)
                     self._search_step_at = self._context.clock.monotonic()
                 if self._context.failpoints.armed:
                     await self._context.failpoints.hit("writer.before_retry", DiskError)

@@ -56,13 +56,13 @@ class RecoveryMethods(ArchiveService):
             raise CallRefused(Code.INVALID_ARGUMENT, f"group {group} has no checkpoint {id}")
         if node.is_fenced_or_gone(group):
             return CheckpointProgress(lost="its state is being replaced")
-        if (manifest := schedule.hold_checkpoint(id)) is not None:
+        if (manifest := schedule.checkpoints.hold(id)) is not None:
             return CheckpointProgress(manifest=encode_manifest(manifest))
         check_code(node, group)
         check_replay(node, group)
         if not replica.state.may.apply:
             raise CallRefused(Code.FAILED_PRECONDITION, replica.apply_queue.problem or "")
-        if schedule.is_writing_checkpoint(id):
+        if schedule.checkpoints.is_writing(id):
             check_disk(node, group)
             return CheckpointProgress(writing=True, written=schedule.progress.written)
         if last.id < id or replica.applied < last.entry:

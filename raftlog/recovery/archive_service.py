@@ -8,7 +8,7 @@ from pathlib import Path
 
 import msgspec
 
-from raftlog.admin.snapshots import STILL_EXPORTING
+from raftlog.admin.port import STILL_EXPORTING
 from raftlog.admin.values import (
     ArchiveReport,
     ArchiveResponse,

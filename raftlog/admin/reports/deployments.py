@@ -10,7 +10,7 @@ import msgspec
 from raftlog.admin import GroupStatus, StatusReply
 from raftlog.admin.reports.group_view import GroupView, group_views, machines_suffix, merge_messages
 from raftlog.core.ids import META_GROUP, Index, Micros
-from raftlog.machine.applying.faults import MIGRATION_MANUAL
+from raftlog.node.reporting.conditions import Problem
 from raftlog.util.text import natural_key
 from raftlog.util.timestamps import time_text
 
@@ -162,7 +162,7 @@ def _migrated_to(view: GroupView) -> int:
         # A version is in force once its entry is appended, but migrates only when that entry is applied.
         if is_standby(status) or status.applied < status.membership_index:
             return 0
-        if any(MIGRATION_MANUAL in text for text in node.impairments):
+        if any(each.name == Problem.MIGRATION_FAILED for each in node.conditions):
             return 0
         versions |= {
             status.does.vocabulary,

@@ -11,12 +11,11 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import combinations
 
-from raftlog.admin import Forbidden, GroupStatus, StatusReply
+from raftlog.admin import Forbidden, GroupStatus, Operator, StatusReply
 from raftlog.admin.reports.deployments import has_failed, is_standby
 from raftlog.admin.reports.group_view import GroupView, ReplicaStatus, group_views, merge_messages
 from raftlog.admin.reports.status import (
     NodeStatuses,
-    StatusSource,
     cluster_problem,
     cluster_statuses,
     member_addresses,
@@ -374,7 +373,7 @@ def _next_voter_sets(view: GroupView) -> Iterator[frozenset[int]]:
 
 
 async def wait_for_verdict(
-    operator: StatusSource,
+    operator: Operator,
     addresses: Sequence[str],
     keys: Sequence[str],
     *,

@@ -8,11 +8,11 @@ JSON. `raftlog status`, the console, backups and archivers use this module.
 import asyncio
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
-from typing import Any, Protocol
+from typing import Any
 
 import msgspec
 
-from raftlog.admin import Forbidden, GroupStatus, Refused, StatusReply, Unreachable
+from raftlog.admin import Forbidden, GroupStatus, Operator, Refused, StatusReply, Unreachable
 from raftlog.admin.codec import ArchiveStatus, read_placement, read_start
 from raftlog.admin.placement_status import PlacementStatus
 from raftlog.admin.reports.archives import ARCHIVES
@@ -37,16 +37,8 @@ NodeStatuses = Mapping[str, StatusReply | Unreachable | Refused]
 """Each node's status, or the error from requesting it, by address."""
 
 
-class StatusSource(Protocol):
-    """A client that can request the status of nodes: an `Operator`, or its stand-in in simulations."""
-
-    async def statuses(self, addresses: Iterable[str]) -> NodeStatuses:
-        """Return each node's status or error, by address."""
-        ...
-
-
 async def cluster_statuses(
-    operator: StatusSource, addresses: Collection[str], former_members: Collection[str] = ()
+    operator: Operator, addresses: Collection[str], former_members: Collection[str] = ()
 ) -> NodeStatuses:
     """Request the status of these nodes, and then of all other members that their responses list.
 
@@ -170,9 +162,7 @@ def cluster_warnings(answers: NodeStatuses, *, if_unreachable: str = "") -> Iter
             yield f"{answer}{if_unreachable if isinstance(answer, Unreachable) else ''}"
 
 
-async def settled_status(
-    operator: StatusSource, addresses: Sequence[str], seconds: float = 5.0
-) -> NodeStatuses:
+async def settled_status(operator: Operator, addresses: Sequence[str], seconds: float = 5.0) -> NodeStatuses:
     """Return the status of a cluster that has just started, once it has no warnings or `seconds` have passed.
 
     A new state machine takes a moment to start on every node and to commit its first membership.

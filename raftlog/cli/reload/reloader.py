@@ -16,10 +16,10 @@ from raftlog.cli.reload.spare import Load, LoadedCode
 from raftlog.cli.reload.spares import Spares
 from raftlog.cli.terminal import print_error, print_note
 from raftlog.client.cluster_file import ClusterFailed
-from raftlog.machine.applying.faults import MIGRATION_MANUAL
 from raftlog.machine.code.sources import BUNDLED
 from raftlog.machine.routing.directory import ServedMachine
 from raftlog.machine.routing.naming import MachineFlag, default_name
+from raftlog.node.reporting.conditions import Problem
 from raftlog.util.tracebacks import traceback_lines
 from raftlog.util.waiting import WaitReporter
 
@@ -139,7 +139,8 @@ class Reloader:
         waiting = WaitReporter(print_note)
         while True:
             statuses = list(filter(None, await self._cluster.statuses()))
-            failed = (text for status in statuses for text in status.impairments if MIGRATION_MANUAL in text)
+            conditions = (condition for status in statuses for condition in status.conditions)
+            failed = (each.sentence for each in conditions if each.name == Problem.MIGRATION_FAILED)
             pending = [text for view in group_views(statuses) for text in waiting_versions(view)]
             # A version is in force once its entry is appended, but migrates only when that entry is applied.
             replicas = [group for status in statuses for group in status.groups]

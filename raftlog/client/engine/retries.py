@@ -7,10 +7,9 @@ from collections.abc import Callable, Iterator
 import msgspec
 
 from raftlog.client.engine.pending_calls import COMMAND, CallState, PendingCall
-from raftlog.machine.call_errors import NOT_IN_FORCE
+from raftlog.machine.call_errors import is_invalid_argument, is_not_in_force
 from raftlog.machine.releases.command_catalog import downgrade_call
 from raftlog.machine.result import Kind, Refusal, Result, UnknownCallRefusal
-from raftlog.machine.typed_machine import INVALID_ARGUMENT
 
 _MIN_DELAY = 1
 """The delay in microseconds for an immediate retry. A delay of 0 would select exponential backoff."""
@@ -45,7 +44,7 @@ def _retry_failed(call: PendingCall, refusal: UnknownCallRefusal, responder: str
     """Decide on a retry after a `FAILED` result, which means that this attempt had no effect."""
     if drop_unknown_arguments(call, refusal):
         return Refusal(refusal.reason, refusal.leader, _MIN_DELAY)
-    if refusal.reason.startswith(NOT_IN_FORCE) and call.method is not None and not call.uncertain:
+    if is_not_in_force(refusal.reason) and call.method is not None and not call.uncertain:
         return None  # a deployment takes longer than a caller should wait, and may never come
     names_other_leader = refusal.leader is not None and refusal.leader != responder
     # An uncertain call must keep trying: this rejection says nothing about the earlier attempt.
@@ -59,7 +58,7 @@ def _retry_bad_command(call: PendingCall, refusal: UnknownCallRefusal, responder
     """
     if refusal.retry_after:
         return _retry_failed(call, refusal, responder)
-    if call.uncertain and refusal.reason.startswith(INVALID_ARGUMENT):
+    if call.uncertain and is_invalid_argument(refusal.reason):
         return refusal  # a validator may have passed the earlier attempt, on another node or at another time
     if call.level is not COMMAND and drop_unknown_arguments(call, refusal):
         # Only queries: a command may already be in the log, and nodes with a newer class would apply both versions.

@@ -40,6 +40,11 @@ class HandlerGate:
         self.is_draining = False
         """Whether the backlogs must become empty, so that a split can seal the group."""
 
+    @property
+    def may_be_due(self) -> bool:
+        """Whether the class has handlers, or the state has backlogs that a declaration may have to end."""
+        return bool(self.declarations or self._applier.outbox.queues)
+
     def due_declaration(self) -> Command | None:
         """Return the command that this node must propose before any other, or None."""
         state = self._raft.state

@@ -100,8 +100,13 @@ class ProposalQueue:
             raft, self._applier, errors, lambda: history_of(context.cluster_id, group)
         )
         self._secret = SecretDeclaration(context, raft, self._applier)
-        self._numbers = NumbersDeclaration(raft, self._applier, lambda: context.wal.listed)
-        self._shard = ShardDeclaration(raft, self._applier, lambda: context.wal.listed)
+        self._declarations = (
+            self._secret,
+            NumbersDeclaration(raft, self._applier, lambda: context.wal.listed),
+            ShardDeclaration(raft, self._applier, lambda: context.wal.listed),
+            self.handlers,
+        )
+        """What a leader writes to the log before its other commands, in this order."""
         self._arrivals = ForwardDeduplicator()
         self._has_unchecked = False
         """Whether commands were queued while the node's class was not in force, and so were not validated."""
@@ -155,13 +160,12 @@ class ProposalQueue:
     def submit(self, commands: Sequence[Command], done: Done, origin: NodeId | None = None) -> None:
         """Queue commands for the log; `done` is called once, now or later."""
         size = batch_size(commands)
-        if size > self._limits.command and (oversized := self._oversized(commands)):
-            _submit_accepted(oversized, commands, done, partial(self.submit, origin=origin))
-            return
-        if (self._applier.outbox.full or self.handlers.is_draining) and (
-            pushed_back := self.handlers.rejections(commands)
+        if (size > self._limits.command and (rejections := self._oversized(commands))) or (
+            (self._applier.outbox.full or self.handlers.is_draining)
+            and (rejections := self.handlers.rejections(commands))
         ):
-            _submit_accepted(pushed_back, commands, done, partial(self.submit, origin=origin))
+            # The remaining commands go through the checks again.
+            _submit_accepted(rejections, commands, done, partial(self.submit, origin=origin))
             return
         if (admission_of := self.feed.view.admission_of) is not None and self._raft.leads:
             proceed = partial(self._submit_admitted, commands, done, origin)
@@ -353,26 +357,14 @@ class ProposalQueue:
 
     def propose_declarations(self, now: Micros) -> Busy | NoSpace | NotLeader | None:
         """Propose the due declarations of secret, shard and handlers. Return why no command may follow, or None."""
-        if self._secret.may_be_due and (refused := self._declare(self._secret, now)):
-            return refused
-        if self._numbers.may_be_due and (refused := self._declare(self._numbers, now)):
-            return refused
-        if self._shard.may_be_due and (refused := self._declare(self._shard, now)):
-            return refused
-        if self.handlers.declarations or self._applier.outbox.queues:
-            return self._declare(self.handlers, now)
-        return None
-
-    def _declare(
-        self, gate: HandlerGate | NumbersDeclaration | SecretDeclaration | ShardDeclaration, now: Micros
-    ) -> Busy | NoSpace | NotLeader | None:
-        if (due := gate.due_declaration()) is None:
-            return None
-        if self._state.keeper.holds_commands:
-            return Busy(self._settings.heartbeat)
-        if not isinstance(outcome := self._raft.propose(encode_commands([due]), now), Proposed):
-            return outcome
-        gate.declared_in = self._raft.state.term
+        for declaration in self._declarations:
+            if not declaration.may_be_due or (due := declaration.due_declaration()) is None:
+                continue
+            if self._state.keeper.holds_commands:
+                return Busy(self._settings.heartbeat)
+            if not isinstance(outcome := self._raft.propose(encode_commands([due]), now), Proposed):
+                return outcome
+            declaration.declared_in = self._raft.state.term
         return None
 
     def _propose_entry(self, batches: Sequence[CommandBatch], now: Micros) -> None:

@@ -14,6 +14,7 @@ from raftlog.core.ids import Micros
 from raftlog.core.raft import Raft
 from raftlog.core.versions import COMPARES_LAYOUTS
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.call_errors import is_invalid_argument
 from raftlog.machine.method import ADAPTED
 from raftlog.machine.releases.call_history import removed_paths, replaced_paths
 from raftlog.machine.releases.call_signatures import (
@@ -30,7 +31,7 @@ from raftlog.machine.releases.call_signatures import (
 from raftlog.machine.result import Refusal, Result
 from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import MACHINE
-from raftlog.machine.typed_machine import INVALID_ARGUMENT, Machine, machine_methods
+from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.machine.values.codec import array_head
 from raftlog.node.reporting.conditions import NOTICE_SPAN, Condition, Notice
 from raftlog.transport.client.frames import Query
@@ -233,7 +234,7 @@ class SignatureCheck:
         if (malformed := self._applier.checks.explain_rejection(call, is_query=is_query)) is None:
             return None
         reason = msgspec.msgpack.decode(malformed.body, type=Refusal).reason
-        return None if reason.startswith(INVALID_ARGUMENT) else not_in_force(reason)
+        return None if is_invalid_argument(reason) else not_in_force(reason)
 
     @property
     def _is_migrating(self) -> bool:

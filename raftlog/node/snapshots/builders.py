@@ -47,6 +47,8 @@ RESTORE_CHECK = "snapshot_restore"
 MAX_VERIFIED_BYTES = 16 << 20
 """The max bytes of a captured snapshot that is verified by restoring it."""
 
+type SnapshotMaker = Callable[[], Coroutine[object, object, Manifest]]
+
 
 class SnapshotNotTaken(Exception):
     """No snapshot was taken, and the attempt's files were removed. The message says why."""

@@ -78,6 +78,12 @@ class RowExports:
         self._context.start_background(self._remove_when_unread(export))
         return export
 
+    async def finish(self, export: Manifest, *, is_state_replaced: bool) -> None:
+        """Remove the earlier exports that nobody is reading, or all exports if the state is being replaced."""
+        snapshots, now = self._context.wal.snapshots, self._context.clock.monotonic()
+        snapshots.record_sent(export, now)
+        await snapshots.remove_exports(self._group, now=None if is_state_replaced else now)
+
     async def _remove_when_unread(self, export: Manifest) -> None:
         """Free an export's space, which a group without further snapshots would keep for ever."""
         snapshots = self._context.wal.snapshots

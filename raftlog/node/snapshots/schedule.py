@@ -1,7 +1,7 @@
-"""`SnapshotSchedule`: takes one group's snapshots when they are due, and compacts the log once they are durable.
+"""`SnapshotSchedule`: takes one group's snapshots when they are due.
 
 A small state, or a state kept in files, is captured in this process. A large in-memory state is rebuilt by a worker
-process that replays the log. `builders` implements both ways.
+process that replays the log. `builders` implements both ways. `compaction` then drops what the snapshot replaces.
 """
 
 import asyncio
@@ -10,7 +10,6 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple, TypeAlias
 
 import msgspec
 
@@ -23,8 +22,6 @@ from raftlog.machine.applying.snapshot_check import MAX_COMPARED_BYTES, has_exte
 from raftlog.machine.code.dependencies import libraries
 from raftlog.machine.code.sources import pinned_sources
 from raftlog.machine.local_failure import LocalFailure
-from raftlog.machine.optional.protocols import CheckpointAt
-from raftlog.machine.saving import scratch_space
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.state_kinds import access_to, traits_of
 from raftlog.machine.state_machine import StateMachine
@@ -38,6 +35,7 @@ from raftlog.node.snapshots.builders import (
     ReplayDiverged,
     ReplayOutOfResources,
     ReplayOvertaken,
+    SnapshotMaker,
     SnapshotNotTaken,
     SnapshotUnrestorable,
     StatePoint,
@@ -46,12 +44,14 @@ from raftlog.node.snapshots.builders import (
     snapshot_by_capture,
     snapshot_by_replay,
 )
-from raftlog.node.snapshots.disk_pressure import DiskPressure, LogBudget
+from raftlog.node.snapshots.checkpoints import CapturedCheckpoint, CheckpointQueue
+from raftlog.node.snapshots.compaction import KEPT_SNAPSHOTS, Compactor
+from raftlog.node.snapshots.disk_pressure import LogBudget
 from raftlog.node.snapshots.retention import Retention, SinceSnapshot
 from raftlog.node.snapshots.row_exports import RowExports
-from raftlog.node.snapshots.second_copies import SecondCopies
-from raftlog.storage import CompactedLog, DiskError, LogDamaged
-from raftlog.storage.snapshots import MAX_HELD, Manifest, SnapshotDamaged
+from raftlog.node.snapshots.space import GroupSpace
+from raftlog.storage import DiskError
+from raftlog.storage.snapshots import Manifest, SnapshotDamaged
 from raftlog.transport.peer.connection_log import WARNING, OnEvent
 from raftlog.util.log_events import LogEvent
 from raftlog.util.text import describe_error
@@ -73,7 +73,6 @@ _CHECK_INTERVAL: Micros = 1_000_000
 """How often an idle group checks whether it keeps old log segments from being deleted."""
 _PINNED_INTERVAL: Micros = 60_000_000
 """The min time between two snapshots that are taken only because the shared log is too large."""
-SnapshotMaker: TypeAlias = Callable[[], Coroutine[object, object, Manifest]]
 _CAPTURE_COOLDOWN_FACTOR = 10
 """After a snapshot by capture, the next snapshot waits for this multiple of the time that the capture took."""
 _SHARED_COOLDOWN_FACTOR = 2
@@ -89,10 +88,6 @@ SMALL_STATE = 1 << 20
 A worker process needs 0.3 s of processor time just to import the state machine.
 """
 _MAX_STAGGER = 0.25
-_ROWS_PER_INDEX_BYTE = 50
-"""A low estimate of the bytes of rows for each byte that a snapshot writes when it links their files."""
-KEPT_SNAPSHOTS = 2
-"""The number of snapshots kept per group."""
 
 
 class SnapshotAttempts(msgspec.Struct, frozen=True):
@@ -107,14 +102,6 @@ class SnapshotAttempts(msgspec.Struct, frozen=True):
     """The reason for the last failure; empty if no attempt has failed."""
     taken: int = 0
     """Snapshots taken since the node started."""
-
-
-class _CapturedCheckpoint(NamedTuple):
-    """The state at a checkpoint, which waits to be written."""
-
-    entry: Index
-    dropped_bytes: int
-    maker: SnapshotMaker
 
 
 class SnapshotSchedule:
@@ -159,8 +146,6 @@ class SnapshotSchedule:
         self._stagger(context.wal.snapshots.newest(group))
         self._busy = False
         self._overtaken = asyncio.Event()
-        self._has_leftovers = False
-        """Whether the last removal of old snapshots did not finish."""
         self._requested = self._export_requested = self._prefers_capture = False
         self._aborted = False
         """Whether the snapshot in progress is of a state that has been discarded since."""
@@ -177,44 +162,23 @@ class SnapshotSchedule:
         self._last_failure = ""
         self._tried_versions = applier.versions
         """The versions of the state at the last attempt."""
-        is_ever_in_memory = any(
-            traits_of(each).fits_in_memory for each in _lineage(applier.class_versions.newest)
-        )
-        replays = context.snapshot_builder is not None and is_ever_in_memory
+        lineage = [traits_of(each) for each in _lineage(applier.class_versions.newest)]
+        replays = context.snapshot_builder is not None and any(each.fits_in_memory for each in lineage)
         self._machine = self._importable(machine, applier) if replays else None
         self._cooldown_until: Micros = now
         self._applier = applier
         self._dropped = deque([0] * KEPT_SNAPSHOTS, maxlen=KEPT_SNAPSHOTS)
         """The state machine's total bytes of deleted files, as of each of the last snapshots."""
-        lineage = list(_lineage(applier.class_versions.newest))
-        # A class that shares no files itself may have inherited the snapshots of a class with tables.
-        self.shares_rows = any(traits_of(each).shares_rows for each in lineage) or not any(
-            traits_of(each).shares_own_files for each in lineage
+        self._is_early = False
+        """Whether only the work of tables makes the next snapshot due."""
+        self.space = space = GroupSpace(context, group, raft, applier, retention, lineage, on_event)
+        self.compactor = Compactor(
+            context, group, raft, retention, space, lambda: self._failures_in_a_row > 0
         )
-        """Whether any files in the group's snapshots are those of tables."""
-        self.pressure = DiskPressure(retention.bytes)
-        self.second_copies = SecondCopies(context, group, raft, on_event, self.pressure)
-        self._replay_cost = 0
-        """The state's `replay_cost` at the last snapshot."""
-        self._previous_cost: int | None = None
-        """While a snapshot is written, that cost at the snapshot before it."""
-        self._table_bytes = 0
-        self._budget: LogBudget | None = None
-        """The last budget, which then supplies the pressure in place of the group's tables."""
-        self._bytes_since_budget = 0
-        self._is_early = self._has_been_early = False
-        """Whether only that cost makes the next snapshot due, and whether that was ever so."""
-        self._previous_start: Index = 0
-        """The last snapshot but one, not counting the early ones, which must not shorten the log."""
-        self.row_exports = RowExports(context, group, self.has_table_files)
-        self.on_unreadable: Callable[[], None] = lambda: None
-        """Called if the files of a snapshot may be damaged."""
+        self.checkpoints = CheckpointQueue(context, group, applier)
+        self.row_exports = RowExports(context, group, space.has_table_files)
         self.problem: str | None = None
         """A warning for operators about the last attempt, if that attempt needs attention."""
-        self._captured = deque[_CapturedCheckpoint](maxlen=MAX_HELD)
-        self._checkpoints = deque[CheckpointAt](maxlen=MAX_HELD)
-        """The last checkpoints, which may belong to concurrent backups."""
-        self._writing_checkpoint: Index = 0
         self._restore_warnings: dict[bool, str] = {}
         """How a restore changes the state, once a snapshot was taken in spite of that, by `_checks_commands`."""
 
@@ -247,7 +211,7 @@ class SnapshotSchedule:
 
     def count_entry(self, size: int) -> None:
         """Count an applied entry of `size` bytes, and schedule a full run if a snapshot may be due."""
-        self._bytes_since_budget += size
+        self.space.bytes_since_budget += size
         if self._since.count(size, self._retention) or self._is_over_budget:
             self._context.schedule_full_run()
 
@@ -266,9 +230,7 @@ class SnapshotSchedule:
     async def take_last(self, earlier_state: tuple[Index, int] | None) -> None:
         """Capture a state that will not change any more, in spite of any delay after a failure."""
         self.request(by_capture=True)
-        if (
-            work := self.begin_snapshot(self._applier, self._context.clock.monotonic(), earlier_state)
-        ) is not None:
+        if (work := self.begin_snapshot(self._context.clock.monotonic(), earlier_state)) is not None:
             self._context.start_background(work)
             await self.wait_until_idle()
 
@@ -280,22 +242,26 @@ class SnapshotSchedule:
         self._context.start_background(self.compact())
 
     def _count_from(self, index: Index, now: Micros) -> None:
-        self._previous_start, self._since = self._since.index, SinceSnapshot(index, now)
+        self.compactor.previous_start, self._since = self._since.index, SinceSnapshot(index, now)
 
     def on_state_replaced(self) -> None:
         """Begin to count the work of a new state, and request a second snapshot if a single node lacks one."""
-        self._replay_cost, self._previous_cost = 0, None
+        self.space.replay_cost, self.space.previous_cost = 0, None
         # After a restore from a backup, a group's only node has nothing to fall back on.
         snapshots = self._context.wal.snapshots.all(self._group)
-        if self.second_copies.are_wanted and len(snapshots) == 1 and self._raft.state.log.first > 1:
+        if self.space.second_copies.are_wanted and len(snapshots) == 1 and self._raft.state.log.first > 1:
             self.request()
 
-    async def compact(self) -> None:
-        """Drop the snapshots and entries that are no longer needed, without taking a snapshot."""
+    async def compact(self, *, or_take_snapshot: bool = False) -> None:
+        """Drop the snapshots and entries that are no longer needed, unless a snapshot in progress will do that.
+
+        `or_take_snapshot` is for a full disk: request a snapshot if no entry can be dropped without one.
+        """
         if not self._busy and not self._ended:
             self._busy = True
             with suppress(KeyError):  # the group was removed from the log meanwhile
-                await self._clean_up()
+                if not await self._clean_up() and or_take_snapshot:
+                    self.request()
 
     @property
     def is_log_long(self) -> bool:
@@ -319,79 +285,34 @@ class SnapshotSchedule:
         """Start a requested export like `begin_snapshot`. Return None if no export is due."""
         if not self._export_requested or self._busy or now < self._not_before:
             return None
-        self._export_requested, applier = False, self._applier
-        meta = SnapshotMeta(
-            applier.applied, self._raft.state.membership_at(applier.applied.index), applier.log_time
-        )
-        maker = self._choose_maker(
-            applier, StatePoint(meta, applier.digest, earlier_state, is_export=True), now
-        )
-        if maker is None:
-            return None
-        self._busy, self._written = True, 0
-        self._idle.clear()
-        return self._make(maker, is_export=True)
-
-    def has_table_files(self, manifest: Manifest) -> bool:
-        """Return whether a snapshot of the group shares the files of tables."""
-        return bool(manifest.shared) and self.shares_rows
+        self._export_requested = False
+        maker = self._choose_maker(self._current_point(earlier_state, is_export=True), now)
+        return None if maker is None else self._begin(maker, is_export=True)
 
     def begin_copy(self, now: Micros) -> Coroutine[object, object, object] | None:
         """Start an export of live rows. Return None if none is due."""
         if self._busy or (source := self.row_exports.pop_due(now)) is None:
             return None
-        self._busy, self._written = True, 0
-        self._idle.clear()
         write = partial(self.row_exports.write, source, self._count_bytes)
-        return self._make(write, is_export=True, is_copy=True)
-
-    async def _finish_export(self, manifest: Manifest) -> None:
-        """Remove the earlier exports that nobody is reading, or all exports if the state is being replaced."""
-        snapshots, now = self._context.wal.snapshots, self._context.clock.monotonic()
-        self._failures_in_a_row, self.problem, self._written = 0, None, manifest.size
-        snapshots.record_sent(manifest, now)
-        await snapshots.remove_exports(self._group, now=None if self._aborted else now)
+        return self._begin(write, is_export=True, is_copy=True)
 
     def capture_checkpoint(self, now: Micros) -> None:
         """Capture the state, which is at a checkpoint, and write it after the snapshot in progress."""
-        applier, checkpoint = self._applier, self._applier.last_checkpoint
-        assert checkpoint is not None, "the state machine has no checkpoints"
-        self._checkpoints.append(checkpoint)
-        meta = SnapshotMeta(
-            applier.applied, self._raft.state.membership_at(checkpoint.entry), applier.log_time
-        )
-        if maker := self._choose_maker(applier, StatePoint(meta, applier.digest, None), now):
-            self._captured.append(_CapturedCheckpoint(checkpoint.entry, applier.dropped_bytes, maker))
+        entry = self.checkpoints.remember_last()
+        if maker := self._choose_maker(self._current_point(None, members_at=entry), now):
+            self.checkpoints.captured.append(CapturedCheckpoint(entry, self._applier.dropped_bytes, maker))
             self._context.schedule_full_run()
-
-    def hold_checkpoint(self, id: int) -> Manifest | None:
-        """Return the snapshot at a checkpoint if there is one, and keep that snapshot for another `HOLD_TIME`."""
-        snapshots, entry = self._context.wal.snapshots, self._entry_of(id)
-        for manifest in snapshots.all(self._group):
-            if manifest.meta.last.index == entry:
-                snapshots.record_sent(manifest, self._context.clock.monotonic())
-                return manifest
-        return None
 
     @property
     def is_writing(self) -> bool:
         return not self._idle.is_set()
-
-    def is_writing_checkpoint(self, id: int) -> bool:
-        """Return whether the state at a checkpoint is captured, and its snapshot is not finished."""
-        return self._entry_of(id) in (self._writing_checkpoint, *(each.entry for each in self._captured))
-
-    def _entry_of(self, id: int) -> Index | None:
-        # After a restart, only the state machine remembers a checkpoint.
-        known = (*self._checkpoints, self._applier.last_checkpoint)
-        return next((each.entry for each in known if each is not None and each.id == id), None)
 
     def abort(self) -> None:
         """Abort the snapshot in progress, because the state is being replaced.
 
         The new state waits for the snapshot to end, which could otherwise take many seconds on a slow host.
         """
-        self._captured.clear()
+        self.checkpoints.captured.clear()
         self._aborted = not self._idle.is_set()
         self._overtaken.set()
 
@@ -423,11 +344,9 @@ class SnapshotSchedule:
         if self._is_due_by_log(now):
             self._is_early = False
             return True
-        if not self.shares_rows or self._busy or now < self._not_before:
+        if not self.space.shares_rows or self._busy or now < self._not_before:
             return False
-        self._is_early = self._has_written(1, since=self._replay_cost) and (
-            now >= self._cooldown_until or self.is_urgent(now)
-        )
+        self._is_early = self.space.has_written(1) and (now >= self._cooldown_until or self.is_urgent(now))
         return self._is_early
 
     def is_urgent(self, now: Micros) -> bool:
@@ -435,28 +354,21 @@ class SnapshotSchedule:
 
         Only a snapshot frees replaced files. A failed snapshot ends the wait, and so does an export, which takes long.
         """
-        if self._budget is not None:
+        space = self.space
+        if space.budget is not None:
             return self._is_over_budget and now >= self._not_before
-        if not self.pressure.is_short or now < self._not_before:
+        if not space.pressure.is_short or now < self._not_before:
             return False
-        if self._previous_cost is not None:
-            return self._has_written(2, since=self._previous_cost)
-        return self._idle.is_set() and self._has_written(2, since=self._replay_cost)
-
-    def _has_written(self, intervals: int, *, since: int) -> bool:
-        """Return whether tables whose snapshots share files have done so much work after the `replay_cost` `since`."""
-        # A short entry may change many rows, and each change of a row writes a whole record.
-        cost = access_to(self._applier.machine).replay_cost - since
-        return cost >= intervals * self.pressure.interval_bytes
+        return (space.previous_cost is not None or self._idle.is_set()) and space.has_written(2)
 
     def _is_due_by_log(self, now: Micros) -> bool:
         if self._busy and self._since.overdue(self._retention, _OVERTAKEN_FACTOR):
             self._overtaken.set()
-        if self._captured and not self._busy:
+        if self.checkpoints.captured and not self._busy:
             return True
         if self._busy or now < self._not_before:
             return False
-        if self._has_leftovers or self._is_over_budget or (self._requested and self._beyond_newest):
+        if self.compactor.has_leftovers or self._is_over_budget or (self._requested and self._beyond_newest):
             return True
         if self._applier.dropped_bytes - self._dropped[0] >= self._retention.bytes:
             return now >= self._cooldown_until
@@ -512,50 +424,65 @@ class SnapshotSchedule:
         )
 
     def begin_snapshot(
-        self, applier: Applier, now: Micros, earlier_state: tuple[Index, int] | None = None
+        self, now: Micros, earlier_state: tuple[Index, int] | None = None
     ) -> Coroutine[object, object, object] | None:
         """Start a snapshot of the current state, which must not have a half-applied entry.
 
         Return a coroutine that writes the snapshot while applying continues, or None if the state cannot be
         captured.
         """
-        if self._captured:
-            return self._begin_checkpoint(self._captured.popleft(), now)
-        wal, index = self._context.wal, applier.applied.index
+        if self.checkpoints.captured:
+            return self._begin_checkpoint(self.checkpoints.captured.popleft(), now)
+        wal, applier, index = self._context.wal, self._applier, self._applier.applied.index
         self._dropped.append(applier.dropped_bytes)
-        previous_cost, self._replay_cost = self._replay_cost, access_to(applier.machine).replay_cost
+        previous_cost, self.space.replay_cost = self.space.replay_cost, access_to(applier.machine).replay_cost
         is_early, self._is_early = self._is_early and not self._requested, False
         snapshots = wal.snapshots.all(self._group)
         # Only the compaction is left to do if all retained snapshots are at this index, or a removal has failed.
         all_current = len(snapshots) >= KEPT_SNAPSHOTS and snapshots[-KEPT_SNAPSHOTS].meta.last.index == index
-        if all_current or (self._has_leftovers and not self._beyond_newest):
+        if all_current or (self.compactor.has_leftovers and not self._beyond_newest):
             self._count_from(index, now)
             self._busy = True
             return self._clean_up()
-        meta = SnapshotMeta(applier.applied, self._raft.state.membership_at(index), applier.log_time)
-        maker = self._choose_maker(applier, StatePoint(meta, applier.digest, earlier_state), now)
-        if maker is not None:
-            self._busy, self._requested, self._written = True, False, 0
-            self._idle.clear()
-            self._previous_cost = previous_cost
-            self._has_been_early |= is_early
-            if not is_early:
-                self._count_from(index, now)
-        return None if maker is None else self._make(maker)
+        if (maker := self._choose_maker(self._current_point(earlier_state), now)) is None:
+            return None
+        self._requested, self.space.previous_cost = False, previous_cost
+        # An early snapshot only frees replaced files of tables, so the count of entries goes on.
+        if is_early:
+            self.compactor.has_early_snapshots = True
+        else:
+            self._count_from(index, now)
+        return self._begin(maker)
 
     def _begin_checkpoint(
-        self, captured: _CapturedCheckpoint, now: Micros
+        self, captured: CapturedCheckpoint, now: Micros
     ) -> Coroutine[object, object, object] | None:
         if captured.entry <= self._raft.state.snapshot.index:  # the entry was applied again
             return None
         self._dropped.append(captured.dropped_bytes)
-        self._busy, self._writing_checkpoint, self._written = True, captured.entry, 0
-        self._idle.clear()
+        self.checkpoints.writing = captured.entry
         self._count_from(captured.entry, now)
-        return self._make(captured.maker)
+        return self._begin(captured.maker)
 
-    def _choose_maker(self, applier: Applier, point: StatePoint, now: Micros) -> SnapshotMaker | None:
+    def _begin(
+        self, maker: SnapshotMaker, *, is_export: bool = False, is_copy: bool = False
+    ) -> Coroutine[object, object, object]:
+        # Become busy now, because the replica may run again before the coroutine starts.
+        self._busy, self._written = True, 0
+        self._idle.clear()
+        return self._make(maker, is_export=is_export, is_copy=is_copy)
+
+    def _current_point(
+        self, earlier_state: tuple[Index, int] | None, *, members_at: Index = 0, is_export: bool = False
+    ) -> StatePoint:
+        applier = self._applier
+        membership = self._raft.state.membership_at(members_at or applier.applied.index)
+        meta = SnapshotMeta(applier.applied, membership, applier.log_time)
+        return StatePoint(meta, applier.digest, earlier_state, is_export=is_export)
+
+    def _choose_maker(self, point: StatePoint, now: Micros) -> SnapshotMaker | None:
         """Choose between capture and replay for the snapshot at `point`. Return None if neither is possible."""
+        applier = self._applier
         replay = None if self._prefers_capture else self._replay_maker(point)
         self._prefers_capture, self._tried_versions = False, applier.versions
         newest = self._context.wal.snapshots.newest(self._group)
@@ -573,6 +500,7 @@ class SnapshotSchedule:
             self.problem = f"the state machine cannot be captured: {describe_error(error)}"
             self._report_failure(self.problem, now)
             return None
+        # The snapshot will replace the log, so this is the last chance to notice that a restore changes the state.
         if (
             size <= MAX_COMPARED_BYTES
             and self._checks_commands not in self._restore_warnings
@@ -611,7 +539,7 @@ class SnapshotSchedule:
             self._group,
             self._machine,
             point,
-            urgent=self._since.overdue(self._retention, _URGENT_FACTOR) or self.pressure.is_short,
+            urgent=self._since.overdue(self._retention, _URGENT_FACTOR) or self.space.pressure.is_short,
             overtaken=self._overtaken,
         )
 
@@ -662,20 +590,25 @@ class SnapshotSchedule:
             # The entries that the snapshot covers are never replayed, so their events must be on disk first.
             if self._events is not None and not is_copy:
                 await self._events.flush()
+            # The slots limit the memory and disk traffic of a node whose groups are all due at once.
             async with self._context.snapshot_slots:
                 self._has_begun, started_at = True, self._context.clock.monotonic()
                 if not is_export:
-                    await self._use_reserve_if_needed()
+                    await self.space.use_reserve_if_needed()
                 manifest = await maker()
             if self._ended:
                 return  # the group was removed, and all its snapshots will be deleted
             if is_export:
-                await self._finish_export(manifest)
+                self._failures_in_a_row, self.problem, self._written = 0, None, manifest.size
+                await self.row_exports.finish(manifest, is_state_replaced=self._aborted)
                 return
+            # A capture takes time from applying, so the next snapshot waits in proportion.
             if self._machine is None or traits_of(type(self._applier.machine)).has_costly_snapshots:
                 duration = self._context.clock.monotonic() - started_at
                 factor = (
-                    _SHARED_COOLDOWN_FACTOR if self.has_table_files(manifest) else _CAPTURE_COOLDOWN_FACTOR
+                    _SHARED_COOLDOWN_FACTOR
+                    if self.space.has_table_files(manifest)
+                    else _CAPTURE_COOLDOWN_FACTOR
                 )
                 self._cooldown_until = started_at + factor * duration
             last_entry = manifest.meta.last
@@ -684,7 +617,9 @@ class SnapshotSchedule:
                 snapshots = self._context.wal.snapshots
                 await (snapshots.quarantine if self._is_wrong() else snapshots.drop)(manifest)
                 return
-            if self._writing_checkpoint:
+            if (
+                self.checkpoints.writing
+            ):  # later snapshots must not replace this one before a backup asks for it
                 self._context.wal.snapshots.record_sent(manifest, self._context.clock.monotonic())
             self._count += 1
             self._failures_in_a_row, self.problem = 0, None
@@ -693,7 +628,7 @@ class SnapshotSchedule:
             fields = {"group": self._group, "bytes": manifest.size}
             self._on_event(f"took a snapshot at {last_entry}", fields)
             self._raft.snapshot_taken(last_entry, self._context.clock.monotonic())
-            await self._compact()
+            await self.compactor.compact()
         except SnapshotNotTaken as reason:
             # A reference cycle of the error would keep the captured state, and so its replaced files.
             traceback.clear_frames((reason.__cause__ or reason).__traceback__)
@@ -703,15 +638,9 @@ class SnapshotSchedule:
             self._report_failure(f"cannot delete old snapshots: {problem}", self._context.clock.monotonic())
         finally:
             self._busy = self._aborted = self._has_begun = False
-            self._writing_checkpoint, self._previous_cost = 0, None
+            self.checkpoints.writing, self.space.previous_cost = 0, None
             self._idle.set()
             self._context.schedule_full_run()
-
-    async def _use_reserve_if_needed(self) -> None:
-        size, folder = self._size_of_tables, self._context.scratch
-        if folder is not None and size >= scratch_space.MIN_RESERVE_BYTES:
-            needed = size // _ROWS_PER_INDEX_BYTE
-            await self._context.offload.run(partial(scratch_space.release_reserve, folder, needed))
 
     def _handle_failure(self, reason: SnapshotNotTaken) -> None:
         """Report a failed snapshot, with a retry delay that depends on the kind of failure."""
@@ -722,7 +651,7 @@ class SnapshotSchedule:
                 self._last_failure = str(reason)
                 self._on_event(str(reason), {"group": self._group, **WARNING})
                 if isinstance(reason.__cause__, LocalFailure | SnapshotDamaged):
-                    self.on_unreadable()
+                    self.space.on_unreadable()
                 return
             case ReplayDiverged() | SnapshotUnrestorable():
                 self.problem, pause = str(reason), _RETRY_DIFFERENT
@@ -748,187 +677,43 @@ class SnapshotSchedule:
     async def _clean_up(self) -> bool:
         """Drop unneeded snapshots and entries, and return whether any entries could be dropped."""
         try:
-            return await self._compact()
+            return await self.compactor.compact()
         except DiskError as problem:
             self._report_failure(f"cannot delete old snapshots: {problem}", self._context.clock.monotonic())
             return False
         finally:
             self._busy = False
 
-    async def free_space(self) -> None:
-        """Free space on a full disk: drop the entries kept for followers, or request a snapshot if there are none."""
-        if not self._busy and not self._ended:
-            self._busy = True
-            with suppress(KeyError):  # the group was removed from the log meanwhile
-                if not await self._clean_up():
-                    self.request()
-
-    @property
-    def _newest_of_tables(self) -> Manifest | None:
-        """The newest snapshot, if that shares the files of tables."""
-        newest = self._context.wal.snapshots.newest(self._group)
-        return newest if newest is not None and self.has_table_files(newest) else None
-
-    @property
-    def _size_of_tables(self) -> int:
-        """The bytes of the rows at the last measurement, or of the newest snapshot of their files if that is more."""
-        newest = self._newest_of_tables
-        return max(self._table_bytes, 0 if newest is None else newest.size)
-
-    def _measure_pressure(self) -> None:
-        if self._budget is not None:
-            return
-        size = sum(size for _, size in access_to(self._applier.machine).table_sizes().values())
-        # A state that is being rebuilt will need the space of the state before it.
-        is_rebuilt = self._applier.applied.index < self._raft.state.applied
-        self._table_bytes = max(size, self._table_bytes) if is_rebuilt else size
-        size = self._size_of_tables
-        free = self._context.free_bytes() if size else None
-        self.pressure.update(free, size)
-
-    async def follow_free_space(self) -> None:
-        """Drop what is dispensable if the disk is short of space for tables. Call this every second."""
-        self._measure_pressure()
-        if self.pressure.is_short:
-            await self.compact()
-            self._context.schedule_full_run()
-
     def follow_budget(self, budget: LogBudget | None) -> None:
-        """Like `follow_free_space`, for a group without tables. None means that no state on the node has a limit."""
-        if budget is None and self._budget is None:
+        """Free space if the disk is short of it, in a group without tables. None means that no state has a limit."""
+        if budget is None and self.space.budget is None:
             return
-        self._budget, self._bytes_since_budget = budget, 0
+        self.space.follow(budget)
         if self._events is not None:
             self._events.save_space(None if budget is None else budget.free - budget.needed)
-        if budget is None:
-            self._measure_pressure()
-            return
-        self.pressure.follow(budget)
-        if not self.pressure.is_short:
+        if budget is None or not self.space.pressure.is_short:
             return
         self._context.schedule_full_run()  # applying may have waited
         if budget.is_due and not self._busy:
             self.request()
-        elif len(self._context.wal.snapshots.all(self._group)) > self._keep_count and not self._has_leftovers:
+        elif (
+            len(self._context.wal.snapshots.all(self._group)) > self.compactor.keep_count
+            and not self.compactor.has_leftovers
+        ):
             self._context.start_background(self.compact())
 
     @property
     def _is_over_budget(self) -> bool:
         """Whether further entries could use the space of the snapshot that is being written, or is worth taking."""
         return (
-            (budget := self._budget) is not None
-            and self._bytes_since_budget >= budget.allowance
+            (budget := self.space.budget) is not None
+            and self.space.bytes_since_budget >= budget.allowance
             and (self.is_writing or (self._since.size >= budget.min_interval and self._beyond_newest))
         )
 
-    @property
-    def _is_too_full(self) -> bool:
-        """Whether the disk is too full for another snapshot."""
-        return self._context.wal.full and self._failures_in_a_row > 0
-
-    @property
-    def _keep_count(self) -> int:
-        return 1 if self._is_too_full or self.pressure.is_short else KEPT_SNAPSHOTS
-
-    async def _compact(self) -> bool:
-        """Drop old snapshots and compact the log. Return whether any entries could be dropped."""
-        self._measure_pressure()
-        keep_count = self._keep_count
-        # On a full disk, do not wait for peers that still read an old snapshot.
-        now = None if self._is_too_full else self._context.clock.monotonic()
-        self._has_leftovers = True
-        await self._context.wal.snapshots.keep_newest(
-            self._group, keep_count, now=now, also=self._unarchived_start
-        )
-        if self.pressure.is_short:
-            await self._context.wal.snapshots.remove_unlisted(even_the_last=True)
-        self._has_leftovers = False
-        await self.keep_spares()
-        try:
-            index = await self._last_droppable()
-            if index is None:
-                return False
-            log_time = await self._log_time(index)
-        except CompactedLog, LogDamaged:
-            return False
-        if index <= self._raft.state.snapshot.index:
-            self._raft.compact(index, log_time, self._context.clock.monotonic())
-            self._context.schedule_full_run()
-        return True
-
     def awaits_spares(self, manifest: Manifest) -> bool:
         """Return whether the work on a snapshot goes on, because its files have yet to get their second copies."""
-        copies = self.second_copies
-        return (
-            self._busy and self.shares_rows and not copies.lack_space and copies.missing_bytes(manifest) > 0
-        )
-
-    async def keep_spares(self) -> None:
-        """Bring the second copies of the newest snapshot's tables up to date."""
-        if (newest := self._newest_of_tables) is not None:
-            try:
-                await self.second_copies.update(newest)
-            except SnapshotDamaged:
-                self.on_unreadable()
-
-    @property
-    def _unarchived_start(self) -> Manifest | None:
-        """The first snapshot of a split's child, while an archive lacks the child and the log follows that snapshot."""
-        wal = self._context.wal
-        if (
-            (first := wal.first_snapshot(self._group)) is None
-            or wal.full
-            or self._context.log_needed_after(self._group) != 0
-        ):
-            return None
-        return first if self._raft.state.log.first == first.meta.last.index + 1 else None
-
-    @property
-    def _known_snapshots(self) -> tuple[Manifest, ...]:
-        """The snapshots that the core knows of. A freshly fetched snapshot may be ahead of the log."""
-        newest = self._raft.state.snapshot.index
-        snapshots = self._context.wal.snapshots.all(self._group)
-        return tuple(snapshot for snapshot in snapshots if snapshot.meta.last.index <= newest)
-
-    async def _last_droppable(self) -> Index | None:
-        """Return the highest index up to which the log may be compacted, or None if no entry may be dropped."""
-        wal, group, retention = self._context.wal, self._group, self._retention
-        snapshots = self._known_snapshots
-        if len(snapshots) < (keep_count := self._keep_count):
-            return None
-        if self._raft.state.installing:  # the newest was just fetched, and the log on disk may end before it
-            return None
-        base = wal.recovered(group).base.last.index
-        newest, oldest_kept = snapshots[-1].meta.last.index, snapshots[-keep_count].meta.last.index
-        # While there is space, also keep the entries that followers and archives may need.
-        if wal.size < retention.most_bytes and not wal.full and not self.pressure.is_nearly_full:
-            count = min(retention.keep_entries, wal.entries_within(group, newest, retention.keep_bytes))
-            target = newest - count
-            if target < oldest_kept:
-                target = await self._last_expired(max(base, target), oldest_kept)
-            target = min(target, oldest_kept, self._raft.role.needed_from - 1)
-            if self._has_been_early and keep_count == KEPT_SNAPSHOTS:
-                target = min(target, self._previous_start)
-            if (archived := self._context.log_needed_after(group)) is not None:
-                target = min(target, archived)
-        else:
-            target = oldest_kept
-        return target if target > base else None
-
-    async def _last_expired(self, low: Index, high: Index) -> Index:
-        """Binary-search `low` to `high` for the last entry older than `keep_age`. Return `low` if there is none."""
-        oldest = self._context.clock.wall() - self._retention.keep_age
-        while low < high:
-            middle = (low + high + 1) // 2
-            if await self._log_time(middle) < oldest:
-                low = middle
-            else:
-                high = middle - 1
-        return low
-
-    async def _log_time(self, index: Index) -> Micros:
-        (entry,) = await self._context.wal.read(self._group, index, index, max_bytes=1)
-        return entry.log_time
+        return self._busy and self.space.lacks_spares(manifest)
 
 
 def _lineage(machine: type[StateMachine] | None) -> Iterator[type[StateMachine]]:

@@ -439,7 +439,7 @@ class ReplicaState:
 
     def check_file(self, snapshot: Manifest, number: int) -> None:
         """Verify a file of tables that a peer fetches. If it is damaged, no later snapshot would help that peer."""
-        if self.snapshot_schedule.shares_rows:
+        if self.snapshot_schedule.space.shares_rows:
             self.context.start_background(self._restorer.check_file(snapshot, number))
 
     def replace_damaged(self, snapshot: Manifest, damage: Exception) -> None:
@@ -566,6 +566,6 @@ class ReplicaState:
             if self.apply_queue.is_between_entries:
                 work = schedule.begin_export(now, self.replay.last_state)
         elif schedule.due(now) and self.apply_queue.is_between_entries:
-            work = schedule.begin_snapshot(self.applier, now, self.replay.last_state)
+            work = schedule.begin_snapshot(now, self.replay.last_state)
         if work is not None:
             self.context.start_background(work)

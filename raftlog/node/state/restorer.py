@@ -82,7 +82,7 @@ class StateRestorer:
         self._drops_dead_rows = retention.keep_entries == 0
         """Whether a restore copies the live rows of tables. A node that keeps no old entries keeps no old rows."""
         self._is_checking = False
-        snapshot_schedule.on_unreadable = self._check_all_files
+        snapshot_schedule.space.on_unreadable = self._check_all_files
 
     def begin(self) -> None:
         """Start restoring the newest usable snapshot.
@@ -225,7 +225,7 @@ class StateRestorer:
                 self._raft.applied(last_entry.index, rebuilt.digest, self._context.clock.monotonic())
             self._context.schedule_full_run()
             if (
-                not self._snapshot_schedule.shares_rows
+                not self._snapshot_schedule.space.shares_rows
             ):  # the node serves already while the linked files are verified
                 await self._check_shared(manifest, attempt)
         elif rebuilt is not None:
@@ -292,7 +292,7 @@ class StateRestorer:
                         f"the second copy of {last} was damaged, and is renewed",
                         {"group": self._group, **WARNING},
                     )
-                await self._snapshot_schedule.keep_spares()  # the members may have changed
+                await self._snapshot_schedule.space.keep_spares()  # the members may have changed
             except DiskError as error:
                 self._on_event(
                     f"cannot renew the second copy of {last}: {error}", {"group": self._group, **WARNING}
@@ -317,7 +317,7 @@ class StateRestorer:
     async def _replace_damaged_state(self, manifest: Manifest, damage: SnapshotDamaged) -> None:
         """Replace a state that has damaged files, unless neither another node nor the log has a copy."""
         has_copy = self._context.wal.snapshots.has_spare(damage.damage.file) or (
-            self._snapshot_schedule.shares_rows and self._can_do_without(damage.damage.file)
+            self._snapshot_schedule.space.shares_rows and self._can_do_without(damage.damage.file)
         )
         if len(self._raft.state.membership.ids) == 1 and not has_copy:
             self._on_event(
@@ -348,7 +348,7 @@ class StateRestorer:
         snapshots, make = self._context.wal.snapshots, self._apply_queue.applier.class_versions.make
         if (restored := self._context.restored_states.pop((manifest.id, make), None)) is not None:
             return restored
-        has_rows = self._snapshot_schedule.has_table_files(manifest)
+        has_rows = self._snapshot_schedule.space.has_table_files(manifest)
         is_suspect = self._apply_queue.table_watch.has_just_failed
 
         def rebuild(pieces: Iterable[bytes | SharedFile]) -> RestoredState:

@@ -65,12 +65,12 @@ class TableSpace:
         return (
             is_behind
             and queue.table_watch.has_just_failed
-            and self._replica.snapshot_schedule.pressure.is_short
+            and self._replica.snapshot_schedule.space.pressure.is_short
         )
 
     @property
     def _bytes_per_row_byte(self) -> float:
-        return 4 if self._replica.snapshot_schedule.second_copies.are_wanted else 2.5
+        return 4 if self._replica.snapshot_schedule.space.second_copies.are_wanted else 2.5
 
     @property
     def _limit_in_force(self) -> int:
@@ -83,7 +83,11 @@ class TableSpace:
             if self._replica.may.inspect:  # otherwise the size is unknown
                 self._measure()
                 await self._hold_reserve()
-            await self._replica.snapshot_schedule.follow_free_space()
+            schedule = self._replica.snapshot_schedule
+            schedule.space.measure()
+            if schedule.space.pressure.is_short:
+                await schedule.compact()
+                self._context.schedule_full_run()
             if has_overflow := scratch_space.overflow_bytes(self._context.scratch):
                 await self._context.offload.run(partial(scratch_space.store_overflow, self._context.scratch))
             if has_overflow or self.own_limit or self._limit_in_force:
@@ -170,7 +174,7 @@ class TableSpace:
             cause = "the leader has found too little space on the disks"
         if waiting := self._replica.applier.timers.waiting_count if limit else 0:
             cause = f"{cause or 'the disks are nearly full'}; timers that wait for space: {waiting:,}"
-        if self._replica.snapshot_schedule.second_copies.lack_space and not waiting:
+        if self._replica.snapshot_schedule.space.second_copies.lack_space and not waiting:
             cause = "its disk has no space for a second copy of its tables"
         if cause:
             rejects = (

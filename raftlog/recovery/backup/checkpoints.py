@@ -8,11 +8,10 @@ asks for them, so a backup that is killed needs no cleanup.
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from typing import Protocol
 
-from raftlog.admin import Refused, Unreachable
+from raftlog.admin import Operator, Refused, Unreachable
 from raftlog.admin.snapshots import WRITING_STALL_SECONDS, NoSnapshot
-from raftlog.admin.values import BegunCheckpoint, CheckpointProgress
+from raftlog.admin.values import BegunCheckpoint
 from raftlog.core.group_list import GroupList
 from raftlog.core.ids import GroupId
 from raftlog.storage.snapshots import HOLD_TIME
@@ -21,18 +20,6 @@ _POLL_SECONDS = 0.1
 _ARRIVAL_SECONDS = 2.0
 """How long one node gets to reach a checkpoint, before the next node is asked."""
 _RENEW_SECONDS = HOLD_TIME / 4e6
-
-
-class CheckpointSource(Protocol):
-    """A client that can request checkpoints: an `Operator`, or its stand-in in simulations."""
-
-    async def begin_checkpoint(self, address: str, group: GroupId) -> BegunCheckpoint:
-        """Begin a checkpoint of a state machine and its attached groups."""
-        ...
-
-    async def hold_checkpoint(self, address: str, group: GroupId, id: int) -> CheckpointProgress:
-        """Return a node's progress with a checkpoint's snapshot, and have the node keep that snapshot."""
-        ...
 
 
 class CheckpointLate(Exception):
@@ -46,7 +33,7 @@ class CheckpointLost(Exception):
 class Checkpoints:
     """Begins checkpoints, waits for their snapshots, and keeps those snapshots until they are copied."""
 
-    def __init__(self, operator: CheckpointSource) -> None:
+    def __init__(self, operator: Operator) -> None:
         self._operator = operator
         self._begun: dict[GroupId, BegunCheckpoint] = {}
         self.wanted: dict[GroupId, int] = {}

@@ -5,40 +5,31 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import Protocol
 
 import msgspec
 
-from raftlog.admin import Forbidden, GroupStatus, Refused, SnapshotProgress, StatusReply, Unreachable
-from raftlog.admin.codec import ListedMachine
-from raftlog.admin.reports.group_view import group_views
-from raftlog.admin.reports.status import NodeStatuses, StatusSource, cluster_statuses
-from raftlog.admin.snapshots import (
-    STILL_EXPORTING,
-    BadResponse,
-    NoSnapshot,
-    SnapshotReader,
-    fetch_manifest,
-    fetch_parts,
-    read_head,
-    take_snapshot,
-    verify_manifest,
+from raftlog.admin import (
+    Forbidden,
+    GroupStatus,
+    Operator,
+    Refused,
+    StatusReply,
+    Unreachable,
 )
+from raftlog.admin.codec import ListedMachine
+from raftlog.admin.port import StillExporting
+from raftlog.admin.reports.group_view import group_views
+from raftlog.admin.reports.status import NodeStatuses, cluster_statuses
+from raftlog.admin.snapshots import BadResponse, NoSnapshot, SnapshotDownload, take_snapshot
 from raftlog.core.group_list import NO_GROUPS, GroupList
 from raftlog.core.ids import META_GROUP, ClusterId, EntryId, GroupId, Index
 from raftlog.core.topology import Topology
-from raftlog.node.results import OLD_FAULT_TEXT
-from raftlog.recovery.backup.checkpoints import (
-    CheckpointLate,
-    CheckpointLost,
-    Checkpoints,
-    CheckpointSource,
-    uncut_warnings,
-)
+from raftlog.node.reporting.conditions import Problem
+from raftlog.recovery.backup.checkpoints import CheckpointLate, CheckpointLost, Checkpoints, uncut_warnings
 from raftlog.recovery.backup.format import Header
 from raftlog.recovery.backup.splits import has_lost_keys, required_entry
 from raftlog.recovery.backup.writer import BackupWriter
@@ -60,10 +51,6 @@ _MAX_ATTEMPTS = 10
 
 class CannotBackUp(Exception):
     """The backup failed and left no file. The message gives the reason for each node."""
-
-
-class BackupSource(StatusSource, SnapshotReader, CheckpointSource, Protocol):
-    """A client that can read the status and snapshots of nodes: an `Operator`, or its stand-in in simulations."""
 
 
 class BackupProgress(msgspec.Struct, frozen=True, kw_only=True):
@@ -129,7 +116,7 @@ class _MachinesChanged(_StartOver):
 
 
 async def back_up(
-    operator: BackupSource,
+    operator: Operator,
     addresses: Sequence[str],
     file: Path,
     *,
@@ -185,7 +172,7 @@ async def back_up(
     raise CannotBackUp(f"{reason} during each of {_MAX_ATTEMPTS} attempts: try again")
 
 
-async def _find_cluster(operator: BackupSource, addresses: Sequence[str]) -> dict[str, StatusReply]:
+async def _find_cluster(operator: Operator, addresses: Sequence[str]) -> dict[str, StatusReply]:
     """Return the status of the members at these addresses.
 
     Raises CannotBackUp unless they all belong to one cluster.
@@ -222,7 +209,7 @@ def _meta_group_applied(status: StatusReply) -> Index:
 class _Cluster:
     """The known members of the cluster that is being backed up, with their latest status."""
 
-    def __init__(self, operator: BackupSource, members: dict[str, StatusReply]) -> None:
+    def __init__(self, operator: Operator, members: dict[str, StatusReply]) -> None:
         self._operator = operator
         self._addresses = set(members)
         self.members = members
@@ -302,7 +289,7 @@ class _GroupCopy:
 
     def __init__(
         self,
-        operator: BackupSource,
+        operator: Operator,
         cluster: _Cluster,
         writer: BackupWriter,
         options: BackupOptions,
@@ -433,17 +420,18 @@ class _GroupCopy:
         return sorted(replicas, key=rank)
 
     async def _copy_from(self, address: str, status: StatusReply, replica: GroupStatus) -> BackedUpGroup:
+        download = SnapshotDownload(self._operator, address, self._cluster.id, self._group)
         if not self._options.latest and (attached := self._cluster.attached_to(self._group)):
             await self._checkpoints.begin(address, self._group, attached)
         if self._group in self._checkpoints.wanted:
             encoded = await self._checkpoints.wait_for_manifest(
                 address, self._group, lambda done: self._report(status.name, fetching=False, done=done)
             )
-            manifest = verify_manifest(encoded, address, self._cluster.id, self._group, 0)
+            manifest = download.verify(encoded, 0)
         else:
-            manifest = await self._newest_manifest(address, status, replica)
+            manifest = await self._newest_manifest(download, status, replica)
         try:
-            await self._copy_parts(address, status.name, manifest)
+            await self._copy_parts(download, status.name, manifest)
         except Unreachable, Refused:
             self._broken_transfers += 1
             raise
@@ -459,12 +447,18 @@ class _GroupCopy:
             name=self._cluster.listed.name_of(self._group),
         )
 
-    async def _newest_manifest(self, address: str, status: StatusReply, replica: GroupStatus) -> Manifest:
+    async def _newest_manifest(
+        self, download: SnapshotDownload, status: StatusReply, replica: GroupStatus
+    ) -> Manifest:
         """Return a node's newest snapshot, which the node first takes if the options require that."""
-
-        def report(reply: SnapshotProgress) -> None:
-            self._report(status.name, fetching=False, done=reply.written)
-
+        take = partial(
+            take_snapshot,
+            self._operator,
+            download.address,
+            self._group,
+            stall_timeout=self._options.stall_timeout,
+            on_progress=lambda reply: self._report(status.name, fetching=False, done=reply.written),
+        )
         min_index: Index = 0
         if self._cluster.placed(self._group) is not None:
             # Since this status, the replica may have been deleted and created again.
@@ -472,43 +466,24 @@ class _GroupCopy:
         min_index = max(min_index, self._required)
         linearizable = not (self._options.latest and self._is_established(status, replica))
         if self._takes_snapshot or linearizable:
-            snapshot = await take_snapshot(
-                self._operator,
-                address,
-                self._group,
-                linearizable=linearizable,
-                covers=replica.applied if _old_fault(status) and not linearizable else 0,
-                stall_timeout=self._options.stall_timeout,
-                on_progress=report,
-            )
-            min_index = max(min_index, snapshot.index)
-        fetch = partial(fetch_manifest, self._operator, address, self._cluster.id, self._group)
-        try:
-            manifest = await fetch(min_index)
-        except (Refused, Unreachable) as refusal:
-            if STILL_EXPORTING not in str(refusal):
-                raise
-        else:
+            covers = replica.applied if _old_fault(status) and not linearizable else 0
+            min_index = max(min_index, (await take(linearizable=linearizable, covers=covers)).index)
+        with suppress(StillExporting):
+            manifest = await download.manifest(min_index)
             # The node may offer the export of an older snapshot, which another caller has just asked for.
             if self._takes_snapshot or linearizable or manifest.meta.last.index >= replica.snapshot:
                 return manifest
+        # A request for a snapshot that exists waits for its export, and reports the progress.
         min_index = max(min_index, replica.snapshot, 1)
-        await take_snapshot(
-            self._operator,
-            address,
-            self._group,
-            covers=min_index,
-            stall_timeout=self._options.stall_timeout,
-            on_progress=report,
-        )
-        return await fetch(min_index)
+        await take(covers=min_index)
+        return await download.manifest(min_index)
 
-    async def _copy_parts(self, address: str, node: str, manifest: Manifest) -> None:
+    async def _copy_parts(self, download: SnapshotDownload, node: str, manifest: Manifest) -> None:
         def report(done: int) -> None:
             self._report(node, fetching=True, done=done, total=manifest.size)
 
-        async with aclosing(fetch_parts(self._operator, address, manifest, on_bytes=report)) as parts:
-            head, fetched = await read_head(address, self._group, parts)
+        async with aclosing(download.parts(manifest, on_bytes=report)) as parts:
+            head, fetched = await download.read_head(parts)
             if self._group == META_GROUP:
                 self._begin_file(manifest, head.groups or NO_GROUPS)
             elif has_lost_keys(self._cluster.listed, self._group, head.seal):
@@ -566,4 +541,4 @@ def _lacks_space(error: Exception) -> bool:
 
 def _old_fault(status: StatusReply) -> str:
     """Return a node's warning about a fault in an earlier release's log, or an empty string."""
-    return next((warning for warning in status.impairments if OLD_FAULT_TEXT in warning), "")
+    return next((each.sentence for each in status.conditions if each.name == Problem.REPLAY_UNCONFIRMED), "")

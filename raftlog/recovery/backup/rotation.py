@@ -10,9 +10,10 @@ from pathlib import Path
 
 import msgspec
 
+from raftlog.admin import Operator
 from raftlog.core.ids import ClusterId, Index, Micros
 from raftlog.recovery.backup.format import BackupDamaged, BackupRefused
-from raftlog.recovery.backup.online import Backup, BackupOptions, BackupProgress, BackupSource, back_up
+from raftlog.recovery.backup.online import Backup, BackupOptions, BackupProgress, back_up
 from raftlog.recovery.backup.reader import BackupReader, check_backup
 from raftlog.recovery.backup.writer import CannotWrite
 from raftlog.storage.local_disk import sync_directory
@@ -58,7 +59,7 @@ class BackupFolder:
 
     async def add(
         self,
-        operator: BackupSource,
+        operator: Operator,
         addresses: Sequence[str],
         *,
         clock: Clock,

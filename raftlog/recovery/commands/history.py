@@ -3,7 +3,7 @@
 import io
 from contextlib import ExitStack, redirect_stderr, redirect_stdout
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 import msgspec
@@ -34,7 +34,6 @@ from raftlog.recovery.commands.past_queries import QUERIES_HELP, FindPast, run_q
 from raftlog.util.process import hash_seed
 from raftlog.util.timestamps import Day
 
-_FAILURE_PREFIX = "it fails: "
 _HOUR = 3_600_000_000
 _until_option = click.option(
     "--until",
@@ -168,11 +167,11 @@ def find_command(
 
             last = _query_output(question, find_last)
         if not queried:
-            raise click.UsageError(f"that query reads no state machine: {last}")
+            raise click.UsageError(f"that query reads no state machine: {last.text}")
 
         def holds(past: Past[Any], *, if_it_fails: bool) -> bool:
             answer = _query_output(question, lambda kind: past)
-            failures.append(answer != last and answer.startswith(_FAILURE_PREFIX))
+            failures.append(answer != last and answer.has_failed)
             return answer == last or (if_it_fails and failures[-1])
 
         # Search first with failed queries counted as matches, so that the creation of a table is reported only if
@@ -183,7 +182,7 @@ def find_command(
             culprit = archive.find(queried[0], partial(holds, if_it_fails=False), start, last_moment)
         if culprit is None:
             raise CommandFailed(
-                f"the result is the same at every moment that was tried: {last}. If it differed only for a "
+                f"the result is the same at every moment that was tried: {last.text}. If it differed only for a "
                 "short time, name a moment within that time with --from"
             )
         # The command may be in a parent of the named shard.
@@ -191,21 +190,32 @@ def find_command(
             before = _query_output(question, lambda kind: past)
         bar.hide()
     if invocation.json:
-        click.echo(encode_json({"command": culprit, "before": before, "after": last}))
+        click.echo(encode_json({"command": culprit, "before": before.text, "after": last.text}))
     else:
-        show(format_command(culprit), "before it:", *before.splitlines(), "after it:", *last.splitlines())
+        show(
+            format_command(culprit),
+            "before it:",
+            *before.text.splitlines(),
+            "after it:",
+            *last.text.splitlines(),
+        )
 
 
-def _query_output(question: tuple[str, ...], find_past: FindPast) -> str:
+class _Output(NamedTuple):
+    text: str
+    has_failed: bool = False
+
+
+def _query_output(question: tuple[str, ...], find_past: FindPast) -> _Output:
     """Run a query against archived state, and return its output or its error message."""
     output = io.TextIOWrapper(io.BytesIO(), encoding="utf-8", errors="backslashreplace", write_through=True)
     try:
         with redirect_stdout(output), redirect_stderr(io.StringIO()):
             run_query(question, find_past, json=False)
     except (CommandFailed, CallError, MachineError, ArgumentsRefused) as error:
-        return f"{_FAILURE_PREFIX}{error}"
+        return _Output(f"it fails: {error}", has_failed=True)
     assert isinstance(output.buffer, io.BytesIO), "the wrapper was created around a BytesIO"
-    return output.buffer.getvalue().decode(errors="backslashreplace").rstrip("\n")
+    return _Output(output.buffer.getvalue().decode(errors="backslashreplace").rstrip("\n"))
 
 
 @command.command("replay")

@@ -19,7 +19,7 @@ import msgspec
 
 from raftlog.core.entry import OWN_NODE, AuthenticatedCommand, Command
 from raftlog.core.ids import META_GROUP, GroupId
-from raftlog.machine.call_errors import NOT_IN_FORCE
+from raftlog.machine.call_errors import is_not_in_force
 from raftlog.machine.result import Kind, Refusal, Result, refusal
 from raftlog.machine.routing.split_routing import is_rejected_by_split
 from raftlog.node import Node
@@ -99,7 +99,7 @@ class Gateway:
                 if is_rejected_by_split(response.result):  # the dispatcher follows the split
                     return response
                 rejections.append(msgspec.msgpack.decode(response.result.body, type=Refusal))
-                if rejections[-1].reason.startswith(NOT_IN_FORCE):
+                if is_not_in_force(rejections[-1].reason):
                     return response
             if not any(rejection.retry_after for rejection in rejections):
                 return Response(refusal(Kind.FAILED, rejections[0].reason))

@@ -12,7 +12,7 @@ from raftlog.admin.members.view import MembersView
 from raftlog.admin.values import DividedParent, SplitStatus
 from raftlog.core.ids import GroupId
 from raftlog.core.placement import tolerated_failures
-from raftlog.core.split import KEEP_PARENTS, PREPARING
+from raftlog.core.split import KEEP_PARENTS
 from raftlog.machine.routing.split_risks import BREAKING_KINDS, subject_of
 from raftlog.shards.admin.split_trials import ClusterUsage, ask_all_nodes
 from raftlog.util.event_loop import ungrouped
@@ -314,7 +314,7 @@ async def run_split(
                 split = _find(view.splits, split)
             # Each new attempt clears the recorded problem, but only a divided parent shows that it is solved.
             reason = problem = split.problem or (problem if split.done == done else "")
-            if problem.startswith(PREPARING):  # a problem only if it stays the same
+            if split.is_preparing:  # a problem only if it stays the same
                 reason, problem = problem if problem == earlier else "", ""
         if not reason or split.state == "finished":
             healthy_at = now()

@@ -11,7 +11,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from raftlog.admin.placement_status import HELD, PlacementStatus
+from raftlog.admin.placement_status import PlacementStatus
 from raftlog.core.group_list import MAX_SHARDS, GroupList, ListedGroup
 from raftlog.core.ids import META_GROUP, GroupId, Micros, NodeId, Term
 from raftlog.core.membership import Member, Membership
@@ -299,7 +299,7 @@ class Placer:
                 is_busy = (
                     self._status is None
                     or self._machines.listed.is_splitting
-                    or any(move.reason != HELD for move in self._status.moving)
+                    or not all(move.is_held for move in self._status.moving)
                     or (self._status.planned and not (self._status.paused or self._held))
                 )
                 pause = self._timeout // 5 if is_busy else self._timeout

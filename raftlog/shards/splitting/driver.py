@@ -43,8 +43,7 @@ from raftlog.shards.placement.steering import check_capacity
 from raftlog.shards.splitting import steps
 from raftlog.transport.peer.connection_log import WARNING, OnEvent
 
-CANNOT_BE_DIVIDED = "cannot be divided"
-"""Part of each problem that the class or its state has caused, rather than a failure of nodes."""
+_CANNOT_BE_DIVIDED = "cannot be divided"
 ATTEMPT_TIMEOUTS = 20
 """Election timeouts after which an attempt is withdrawn. Each megabyte of the parent adds a second."""
 _RETRY_TIMEOUTS = 5
@@ -59,6 +58,10 @@ _LOST_TIMEOUTS = 60
 
 class _Waiting(Exception):
     """The next step is not possible yet. The message says why."""
+
+
+class _Preparing(_Waiting):
+    """Nodes divide tables ahead of the pause, which is expected to take a while."""
 
 
 class _Progress(msgspec.Struct):
@@ -279,7 +282,7 @@ class SplitDriver:
             except _Waiting as waiting:
                 if progress.waited >= _QUIET_TIMEOUTS * self._timeout and str(waiting) != split.problem:
                     noted = steps.update(listed, split, problem=str(waiting))
-                    fields = {} if str(waiting).startswith(PREPARING) else WARNING
+                    fields = {} if isinstance(waiting, _Preparing) else WARNING
                     await self._commit(listed, noted, f"the split of {split.name} waits: {waiting}", fields)
                     progress.waited = 0
 
@@ -342,7 +345,7 @@ class SplitDriver:
             for node in nodes & ready
             if reports[node].preparing
         ):
-            raise _Waiting(f"{PREPARING} ({'; '.join(busy)})")
+            raise _Preparing(f"{PREPARING} ({'; '.join(busy)})")
         return nodes
 
     async def _decide_attempt(
@@ -383,7 +386,7 @@ class SplitDriver:
             cause = next(
                 failures, "its replicas got different results: test the class with raftlog.check_machine"
             )
-            problem = f"{name} {CANNOT_BE_DIVIDED}: {cause}"
+            problem = f"{name} {_CANNOT_BE_DIVIDED}: {cause}"
             if not split.seals:
                 await self._cancel(listed, split, problem)
                 return
@@ -466,6 +469,11 @@ class SplitDriver:
         """Commit a step, and log `text`. Raises CallFailed if the list has changed meanwhile."""
         await self._placer.revise(old, new)
         self._on_event(text, fields)
+
+
+def is_indivisible(problem: str) -> bool:
+    """Return whether a class or its state, not a node, caused a split's problem. The group list stores only text."""
+    return _CANNOT_BE_DIVIDED in problem
 
 
 def why_not_multiple(name: str, old_shards: int, shards: int) -> str:

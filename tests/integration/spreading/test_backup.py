@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from raftlog.admin.snapshots import take_snapshot
-from raftlog.node.snapshots.schedule import KEPT_SNAPSHOTS
+from raftlog.node.snapshots.compaction import KEPT_SNAPSHOTS
 from raftlog.recovery.backup.online import BackupOptions, CannotBackUp
 from raftlog.recovery.backup.salvage import CannotSalvage, salvage
 from raftlog.testing.loop import run

@@ -30,7 +30,7 @@ from raftlog.recovery.archive.files.format import GroupMark, folder
 from raftlog.recovery.archive.files.store import Store
 from raftlog.recovery.archive.writing.active_archiver import DAMAGED_SNAPSHOTS, MARK_SECONDS
 from raftlog.recovery.archive.writing.archiver import run_archiver
-from raftlog.recovery.archive.writing.context import ArchiverOptions, ArchiveSource, HistoryRewritten
+from raftlog.recovery.archive.writing.context import ArchiverOptions, HistoryRewritten
 from raftlog.recovery.archive.writing.integrity import SCRUB_FILES
 from raftlog.recovery.archive.writing.retention import KeepRule, Removal
 from raftlog.recovery.archive_registry import ARCHIVER_TIMEOUT
@@ -63,7 +63,7 @@ class ArchiverProcess:
         context: NodeTierContext,
         name: str,
         *,
-        nodes: ArchiveSource,
+        nodes: Operator,
         addresses: Sequence[str],
         store: Store,
         keys: Keys,

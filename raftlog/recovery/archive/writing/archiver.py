@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from raftlog.admin import Forbidden, Refused, StatusReply, Unreachable
+from raftlog.admin import Forbidden, Operator, Refused, StatusReply, Unreachable
 from raftlog.admin.codec import ArchiveStatus
 from raftlog.admin.reports.status import cluster_problem, cluster_statuses, known_archives, member_addresses
 from raftlog.admin.values import ArchivedGroup, ArchiveReport, ArchiveResponse, Witness
@@ -26,7 +26,7 @@ from raftlog.recovery.archive.files.encryption import Keys
 from raftlog.recovery.archive.files.format import MARKS, Mark, highest_mark
 from raftlog.recovery.archive.files.store import DirectoryStore, Store, is_url
 from raftlog.recovery.archive.writing.active_archiver import MARK_SECONDS, ActiveArchiver
-from raftlog.recovery.archive.writing.context import ArchiverContext, ArchiverOptions, ArchiveSource, now
+from raftlog.recovery.archive.writing.context import ArchiverContext, ArchiverOptions, now
 from raftlog.recovery.archive.writing.retention import Removal
 from raftlog.util.clock import Clock
 
@@ -42,7 +42,7 @@ _SAVE_SECONDS = 2.0
 
 
 async def run_archiver(
-    nodes: ArchiveSource,
+    nodes: Operator,
     addresses: Sequence[str],
     store: Store,
     *,
@@ -104,7 +104,7 @@ def _is_at(archive: ArchiveStatus, store: Store) -> bool:
 
 
 async def _find_cluster(
-    nodes: ArchiveSource, addresses: Sequence[str], options: ArchiverOptions
+    nodes: Operator, addresses: Sequence[str], options: ArchiverOptions
 ) -> tuple[ClusterId, tuple[str, ...], list[ArchiveStatus]]:
     statuses = await cluster_statuses(nodes, addresses)
     replies = [reply for reply in statuses.values() if isinstance(reply, StatusReply) and reply.groups]

@@ -1,22 +1,14 @@
-"""The options, shared state and node interface of an archiver's tasks."""
+"""The options and shared state of an archiver's tasks."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any
 
-from raftlog.admin import Refused, Unreachable
-from raftlog.admin.reports.status import StatusSource
-from raftlog.admin.snapshots import BadResponse, NoSnapshot, SnapshotReader
-from raftlog.admin.values import (
-    ArchiveReport,
-    ArchiveResponse,
-    GroupLocation,
-    LogRequest,
-    LogResponse,
-    RunningClass,
-)
-from raftlog.core.ids import GroupId, Index, Micros
+from raftlog.admin import Operator, Refused, Unreachable
+from raftlog.admin.snapshots import BadResponse, NoSnapshot
+from raftlog.admin.values import ArchiveResponse, GroupLocation
+from raftlog.core.ids import GroupId, Micros
 from raftlog.core.topology import Topology
 from raftlog.recovery.archive.errors import ArchiveError, StoreFailed
 from raftlog.recovery.archive.files.archive_files import ArchiveFiles
@@ -30,24 +22,6 @@ NODE_ERRORS = (Unreachable, Refused, NoSnapshot, BadResponse)
 
 class HistoryRewritten(ArchiveError):
     """The cluster's log contradicts the archive, so the cluster is a clone or was rolled back. The archiver exits."""
-
-
-class ArchiveSource(StatusSource, SnapshotReader, Protocol):
-    """The client through which an archiver reaches the nodes: an `Operator`, or its stand-in in simulations."""
-
-    async def read_log(self, address: str, wanted: LogRequest, timeout: float) -> LogResponse:
-        """Read a batch of the entries that a node has applied."""
-        ...
-
-    async def read_class(
-        self, address: str, group: GroupId, code: bytes = b"", switched_at: Index = 0
-    ) -> RunningClass:
-        """Return the state machine class that a node runs for a group, or the class of a switch."""
-        ...
-
-    async def report_archive(self, address: str, report: ArchiveReport, timeout: float) -> ArchiveResponse:
-        """Send an archiver's progress report to a node."""
-        ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,7 +43,7 @@ class ArchiverOptions:
 class ArchiverContext:
     """The dependencies and mutable state that the tasks of one archiver share."""
 
-    nodes: ArchiveSource
+    nodes: Operator
     files: ArchiveFiles
     options: ArchiverOptions
     members: tuple[str, ...]

@@ -5,15 +5,8 @@ from contextlib import aclosing, suppress
 
 import msgspec
 
-from raftlog.admin.snapshots import (
-    STILL_EXPORTING,
-    NoSnapshot,
-    fetch_manifest,
-    fetch_parts,
-    read_head,
-    take_snapshot,
-    verify_manifest,
-)
+from raftlog.admin.port import STILL_EXPORTING, StillExporting
+from raftlog.admin.snapshots import NoSnapshot, SnapshotDownload, take_snapshot
 from raftlog.admin.values import LogRequest, LogResponse, RunningClass
 from raftlog.core.deployment import Code
 from raftlog.core.digests import UNKNOWN_ORIGIN
@@ -37,6 +30,20 @@ _FIRST_SNAPSHOT_SECONDS = 20.0
 """How long to wait for a failing node that may have a child's first snapshot. Below `ONCE_SECONDS`."""
 _READ_SECONDS = 2.0
 _CHANGED = "its class has changed"
+_UNKNOWN_KEYS = ""
+"""The stored `SnapshotInfo.keys` if the entries after the snapshot may be encrypted for other keys.
+
+No fingerprint equals it, so a full snapshot is due, after which the latest moment needs the current keys only.
+"""
+_UNKNOWN_SWITCH: Index = 0
+"""The stored `SnapshotInfo.switched_at` if other code may have run the entries after the snapshot.
+
+Every switch is later, so a snapshot for the code in force is due.
+"""
+
+
+class _FirstSnapshotPending(NoSnapshot):
+    """A node has a group's first snapshot, and is still exporting it."""
 
 
 class SnapshotArchiver:
@@ -142,17 +149,15 @@ class SnapshotArchiver:
             file = SnapshotFile(0, 0, 0)
             if switches and switches[0].entry.index == 1:
                 running = await self._copy_class(address, switches[0].code, 1)
-            info = msgspec.structs.replace(
-                self._info(running, response, (), 0), birth=decode_membership(response.birth)
+            info = self._info(
+                running,
+                response,
+                (),
+                0,
+                are_keys_known=not self._entries.resumed_at,
+                is_code_known=running.switched_at <= 1,
             )
-            if self._entries.resumed_at:
-                # An earlier archiver may have encrypted the first entries for other keys. Unknown keys make
-                # a full snapshot due, after which the latest moment needs the current keys only.
-                info = msgspec.structs.replace(info, keys="")
-            if (
-                running.switched_at > 1
-            ):  # earlier entries may have been replayed by other code, so a snapshot is due
-                info = msgspec.structs.replace(info, switched_at=0)
+            info = msgspec.structs.replace(info, birth=decode_membership(response.birth))
         elif (first := await self._copy_first_snapshot(running, response)) is not None:
             file, info = first
         elif switches:
@@ -211,7 +216,7 @@ class SnapshotArchiver:
             try:
                 answers[address] = await self._copy_class(address, switch.code, entry.index)
             except NODE_ERRORS as error:
-                if (is_useful and STILL_EXPORTING in str(error)) or (
+                if (is_useful and isinstance(error, StillExporting)) or (
                     not answers and address == addresses[-1]
                 ):
                     raise
@@ -222,8 +227,7 @@ class SnapshotArchiver:
             if not (is_useful and answer.snapshot):
                 continue
             with suppress(*NODE_ERRORS):  # a current snapshot is due instead
-                cluster = context.files.identity.cluster_id
-                manifest = verify_manifest(answer.snapshot, address, cluster, self._group, entry.index - 1)
+                manifest = self._download_from(address).verify(answer.snapshot, entry.index - 1)
                 file = SnapshotFile(manifest.meta.last.index, manifest.meta.log_time, entry.log_time)
                 if any(time_range.covers_snapshot(entries.name, file) for time_range in context.forgotten):
                     return None
@@ -264,32 +268,35 @@ class SnapshotArchiver:
             try:
                 answer = await context.nodes.read_log(address, request, _READ_SECONDS)
                 if answer.exports_first_snapshot:
-                    raise NoSnapshot(f"{address} has the first snapshot, but {STILL_EXPORTING}")
+                    raise _FirstSnapshotPending(f"{address} has the first snapshot, but {STILL_EXPORTING}")
                 if not (encoded := answer.first_snapshot):
                     continue
-                manifest = verify_manifest(encoded, address, cluster, group, entries.birth)
+                download = self._download_from(address)
+                manifest = download.verify(encoded, entries.birth)
                 file = SnapshotFile(entries.birth, manifest.meta.log_time, manifest.meta.log_time)
                 if any(time_range.covers_snapshot(entries.name, file) for time_range in context.forgotten):
                     return None
-                async with aclosing(fetch_parts(context.nodes, address, manifest)) as parts:
-                    head, _ = await read_head(address, group, parts)
+                async with aclosing(download.parts(manifest)) as parts:
+                    head, _ = await download.read_head(parts)
                 if (deployment := head.deployment) is not None and deployment.code.id:
                     running = await self._copy_class(address, deployment.code, deployment.since)
-                elif deployment is None:
-                    running = msgspec.structs.replace(running, switched_at=0)
-                info = self._info(running, response, await self._copy_parts(address, manifest), manifest.size)
+                stored = await self._copy_parts(address, manifest)
+            except StillExporting, _FirstSnapshotPending:
+                raise  # the export is worth waiting for, without a deadline
             except NODE_ERRORS as error:
-                if STILL_EXPORTING in str(error):
-                    raise
                 failure = error
                 continue
             # Another snapshot is due if the class has changed since, or the keys of the first entries may have.
-            return file, msgspec.structs.replace(
-                info,
-                origin=head.origin,
-                command_version=manifest.meta.membership.membership.versions.command_version,
-                keys="" if entries.resumed_at > entries.birth else info.keys,
+            info = self._info(
+                running,
+                response,
+                stored,
+                manifest.size,
+                are_keys_known=entries.resumed_at <= entries.birth,
+                is_code_known=deployment is not None,
             )
+            version = manifest.meta.membership.membership.versions.command_version
+            return file, msgspec.structs.replace(info, origin=head.origin, command_version=version)
         self._first_snapshot_deadline = self._first_snapshot_deadline or now() + _FIRST_SNAPSHOT_SECONDS
         if failure is not None and entries.since and now() < self._first_snapshot_deadline:
             raise failure
@@ -300,22 +307,24 @@ class SnapshotArchiver:
 
         Return the manifest, and the stored names of the manifest and its parts.
         """
-        context, files, group = self._context, self._context.files, self._group
+        context, group = self._context, self._group
         members = [address, *(member for member in context.sources(group) if member != address)]
         address = members[self._failures % len(members)]
         try:
             taken = await take_snapshot(
                 context.nodes, address, group, linearizable=True, stall_timeout=_STALL_SECONDS
             )
-            manifest = await fetch_manifest(
-                context.nodes, address, files.identity.cluster_id, group, taken.index
-            )
+            manifest = await self._download_from(address).manifest(taken.index)
             stored = await self._copy_parts(address, manifest)
         except NODE_ERRORS:
             self._failures += 1
             raise
         self._failures = 0
         return manifest, stored
+
+    def _download_from(self, address: str) -> SnapshotDownload:
+        context = self._context
+        return SnapshotDownload(context.nodes, address, context.files.identity.cluster_id, self._group)
 
     async def _copy_parts(self, address: str, manifest: Manifest) -> tuple[str, ...]:
         """Write a snapshot's missing parts and its manifest, and return the stored names of the manifest and parts."""
@@ -325,7 +334,7 @@ class SnapshotArchiver:
         names = [files.part_name(group, part) for part in stored]
         intact = await context.offload(self._reusable_parts, existing.intersection(names[1:]))
         wanted = [number for number, name in enumerate(names) if number and name not in intact]
-        async with aclosing(fetch_parts(context.nodes, address, manifest, wanted)) as parts:
+        async with aclosing(self._download_from(address).parts(manifest, wanted)) as parts:
             for number in wanted:
                 await self._write(names[number], await anext(parts))
                 self._verified[names[number]] = None
@@ -371,7 +380,14 @@ class SnapshotArchiver:
         return bool(is_new)
 
     def _info(
-        self, running: RunningClass, response: LogResponse, parts: tuple[str, ...], size: int
+        self,
+        running: RunningClass,
+        response: LogResponse,
+        parts: tuple[str, ...],
+        size: int,
+        *,
+        are_keys_known: bool = True,
+        is_code_known: bool = True,
     ) -> SnapshotInfo:
         return SnapshotInfo(
             name=running.name,
@@ -383,11 +399,11 @@ class SnapshotArchiver:
             command_version=response.command_version,
             parts=parts,
             size=size,
-            keys=self._context.files.keys.fingerprint,
+            keys=self._context.files.keys.fingerprint if are_keys_known else _UNKNOWN_KEYS,
             previous=self.newest_name,
             shards=running.shards,
             code=running.code,
-            switched_at=running.switched_at,
+            switched_at=running.switched_at if is_code_known else _UNKNOWN_SWITCH,
         )
 
     async def _publish(self, file: SnapshotFile, info: SnapshotInfo) -> SnapshotInfo:

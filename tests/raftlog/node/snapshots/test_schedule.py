@@ -103,7 +103,7 @@ async def test_state_replaced_during_cleanup_does_not_block_snapshots(
         await asyncio.sleep(1)  # the next one is not due earlier
     snapshotting = host.node.replicas[META_GROUP].snapshot_schedule
     host.disk.hold("read")
-    freeing = asyncio.get_running_loop().create_task(snapshotting.free_space())
+    freeing = asyncio.get_running_loop().create_task(snapshotting.compact(or_take_snapshot=True))
     await asyncio.sleep(0.1)
     assert not freeing.done(), "nothing is let go: no test"
     snapshotting.abort()

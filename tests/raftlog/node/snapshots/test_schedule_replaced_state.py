@@ -76,7 +76,7 @@ async def test_no_entry_is_dropped_while_a_snapshot_is_installed(world: Simulate
     node.writer.between_writes(resume.wait)
     try:
         await until(lambda: replica.raft.state.installing)
-        await replica.snapshot_schedule.free_space()
+        await replica.snapshot_schedule.compact(or_take_snapshot=True)
     finally:
         resume.set()
     await wait_for_equal_counters(world, 240)
