@@ -22,7 +22,7 @@ A node cannot produce this result, because only the client knows whether it sent
 DEADLINE_PASSED = "the deadline passed"
 """The prefix of the reason when a client gives up on a call."""
 NOT_IN_FORCE = "the class in force differs from the caller's: "
-"""The prefix of the reason for a call that only another class can run. Clients compare the text."""
+"""The prefix of the reason for a call that only another class can run. The text is part of the protocol."""
 
 
 class CallError(Portable, Exception):

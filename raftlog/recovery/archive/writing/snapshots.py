@@ -149,6 +149,7 @@ class SnapshotArchiver:
             file = SnapshotFile(0, 0, 0)
             if switches and switches[0].entry.index == 1:
                 running = await self._copy_class(address, switches[0].code, 1)
+            # An earlier archiver may have encrypted the first entries, and earlier code may have run them.
             info = self._info(
                 running,
                 response,

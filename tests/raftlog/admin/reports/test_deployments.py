@@ -7,8 +7,8 @@ from raftlog.admin.reports.group_view import group_views
 from raftlog.admin.reports.redundancy import Redundancy
 from raftlog.admin.reports.status import cluster_problem, cluster_warnings
 from raftlog.cli.commands.status import as_document
-from raftlog.machine.applying.faults import MIGRATION_MANUAL
-from raftlog.pb.admin_pb2 import CodeStatus
+from raftlog.node.reporting.conditions import Problem
+from raftlog.pb.admin_pb2 import CodeStatus, Condition
 from raftlog.util.timestamps import time_text
 from tests.raftlog.admin.statuses import answers_of
 
@@ -71,7 +71,7 @@ def test_a_migration_has_succeeded_once_every_replica_has_run_it(obstacle):
     last = answers["host:3"]
     last.groups[0].membership_index += obstacle == "unapplied"
     last.can.vocabulary += obstacle == "pending"
-    last.impairments.extend([f"it has failed ({MIGRATION_MANUAL})"] * (obstacle == "failed"))
+    last.conditions.extend([Condition(name=Problem.MIGRATION_FAILED)] * (obstacle == "failed"))
     has_succeeded = described(answers)[0].endswith("version 2, and every migration has succeeded")
     assert has_succeeded is (not obstacle)
 
