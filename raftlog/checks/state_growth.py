@@ -79,7 +79,8 @@ def _growing_sort(machine: type[Machine], body: bytes) -> tuple[Place, int] | No
         varied = _varied(body, number)
         command = varied if replica.machine.check(varied) is None else body
         entry = entry_of([command], number, START + number, machine.version)
-        if traits_of(machine).decodes_in_calls and number > _CALLS[1] and number % _TRACED_EVERY:
+        # Each call decodes and encodes the rows that it uses, which makes tracing slow.
+        if traits_of(machine).shares_rows and number > _CALLS[1] and number % _TRACED_EVERY:
             run_limited(lambda: replica.apply(entry), _CALL_SECONDS)
         else:
             StepCounter().run(lambda: replica.apply(entry), _MAX_STEPS, _CALL_SECONDS)

@@ -32,22 +32,18 @@ class StateTraits:
         """Whether a worker without a scratch folder can hold the state, and a node can afford a second copy."""
         self.can_fork = not has_files
         """Whether a forked process may read the state. If not, `capture` returns at once."""
-        self.survives_abandoned_query = not has_files
-        """Whether commands may go on while a stuck query still uses the state."""
         self.has_costly_snapshots = has_files
         """Whether snapshots must be spaced out, because the node itself writes them, however large they are."""
         self.copies_need_disk = bool(tables)
         """Whether the copies for a split or a check need a scratch folder."""
         self.shares_rows = bool(tables)
-        """Whether snapshots share the files of tables, which also hold rows that the state no longer has."""
+        """Whether the state has tables. Snapshots share their files, which also hold deleted rows."""
         self.shares_own_files = hasattr(machine, SharesFiles.write_shared.__name__)
         self.saves_every_attribute = saving is not None
         self.takes_over_changes = saving is not None and saving.by_name
         """Whether a takeover converts only what has changed since an earlier rehearsal."""
         self.undoes_faults = rolls_back(unwrapped_class(machine))
         """Whether a command that raises leaves the whole state unchanged."""
-        self.decodes_in_calls = bool(tables)
-        """Whether each call decodes and encodes what it uses, which makes tracing slow."""
         self.implicit_errors = {"TableLimitExceeded"} if is_atomic(machine) else set[str]()
         """The names of the errors that raftlog may declare for the commands."""
         attributes = getattr(machine, "_attributes", None)
@@ -56,7 +52,6 @@ class StateTraits:
         """What a snapshot holds for each attribute that is saved by name, by its key."""
         self.sorted_attributes = tuple(map(self.stored_keys.key_of, tables))
         """The keys of the mappings that iterate in the order of their keys."""
-        self.answers_page_queries = bool(tables)
 
 
 traits_of: Callable[[type[StateMachine]], StateTraits] = lru_cache(maxsize=256)(StateTraits)

@@ -152,7 +152,7 @@ class MachinePages:
     async def _view(self, request: web.Request) -> web.Response:
         machine, page_request, page = await self._parse_request(request)
         forms = self._forms(machine, page)
-        shows_rows = traits_of(machine.kind).answers_page_queries
+        shows_rows = traits_of(machine.kind).shares_rows
         is_admin = request[CALLER_ROLE] is AccessRole.ADMIN
         if (kind := _typed_class(machine)) is None:
             page.line("This state machine takes raw bytes, and has no named methods.")

@@ -71,7 +71,7 @@ class InTable(Machine):
         self.rows[1] = "a"
 
 
-IN_MEMORY = {"fits_in_memory", "can_fork", "survives_abandoned_query"}
+IN_MEMORY = {"fits_in_memory", "can_fork"}
 BY_NAME = {"saves_every_attribute", "takes_over_changes", "undoes_faults"}
 
 
@@ -80,17 +80,7 @@ BY_NAME = {"saves_every_attribute", "takes_over_changes", "undoes_faults"}
     [
         (Plain, IN_MEMORY | BY_NAME),
         (Atomic, IN_MEMORY | BY_NAME),
-        (
-            InTable,
-            {
-                *BY_NAME,
-                "decodes_in_calls",
-                "has_costly_snapshots",
-                "copies_need_disk",
-                "shares_rows",
-                "answers_page_queries",
-            },
-        ),
+        (InTable, {*BY_NAME, "has_costly_snapshots", "copies_need_disk", "shares_rows"}),
         (KeyValue, IN_MEMORY),
         (SqlMachine, {"has_costly_snapshots", "undoes_faults"}),
     ],
