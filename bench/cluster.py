@@ -13,7 +13,7 @@ from bench.watched import LoopStall, read_gaps
 from raftlog import TlsFiles
 from raftlog.admin import Operator, Refused, StatusReply, Unreachable
 from raftlog.admin.bootstrap import initialise
-from raftlog.client.cluster_file import reserve_ports
+from raftlog.client.cluster_file import reserve_addresses
 
 _POLL_SECONDS = 0.05
 
@@ -51,8 +51,8 @@ class RaftlogNodes(ProcessGroup):
         self._working_directory = working_directory
 
     def start(self) -> None:
-        for number, port in enumerate(reserve_ports(self._count), 1):
-            self._start(f"n{number}", f"127.0.0.1:{port}")
+        for number, address in enumerate(reserve_addresses(self._count), 1):
+            self._start(f"n{number}", address)
         try:
             self.addresses = self._leader_first(asyncio.run(initialise_cluster(tuple(self._nodes), self.tls)))
         except (Unreachable, Refused) as failure:
@@ -88,7 +88,7 @@ class RaftlogNodes(ProcessGroup):
 
     def join(self) -> str:
         """Start a new node that joins the cluster, and return its address."""
-        address = f"127.0.0.1:{reserve_ports(1)[0]}"
+        address = reserve_addresses(1)[0]
         self._count += 1
         self._start(f"n{self._count}", address, "--join", self.addresses[0])
         self.addresses += (address,)

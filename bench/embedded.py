@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 from bench.cluster import RaftlogNodes, initialise_cluster
 from bench.raftlog_target import RaftlogTarget
 from raftlog.admin import Operator
-from raftlog.client.cluster_file import reserve_ports
+from raftlog.client.cluster_file import reserve_addresses
 from raftlog.core.ids import META_GROUP
 from raftlog.node.gc_tuning import GcTuner
 from raftlog.server import Address, ServeOptions, Server
@@ -18,7 +18,7 @@ class EmbeddedFollowers(RaftlogNodes):
     """Two follower processes. The first of `addresses` is reserved for the leader, which runs in the load generator."""
 
     def start(self) -> None:
-        self.addresses = tuple(f"127.0.0.1:{port}" for port in reserve_ports(3))
+        self.addresses = tuple(reserve_addresses(3))
         for number, address in enumerate(self.addresses[1:], 1):
             self._start(f"follower-{number}", address)
 

@@ -4,7 +4,7 @@ import importlib.util
 
 from bench.process_group import ProcessGroup
 from bench.processes import Child, python
-from raftlog.client.cluster_file import reserve_ports
+from raftlog.client.cluster_file import reserve_addresses
 
 
 def missing_packages() -> str | None:
@@ -16,7 +16,7 @@ class SyncObjFollowers(ProcessGroup):
     """Two follower processes. The first of `addresses` is reserved for the leader, which runs in the load generator."""
 
     def start(self) -> None:
-        self.addresses = tuple(f"127.0.0.1:{port}" for port in reserve_ports(3))
+        self.addresses = tuple(reserve_addresses(3))
         for number, address in enumerate(self.addresses[1:], 1):
             others = [peer for peer in self.addresses if peer != address]
             name = f"follower-{number}"

@@ -36,7 +36,7 @@ from raftlog.client.cluster_file import (
     NodeEntry,
     copy_warning,
     record_location,
-    reserve_ports,
+    reserve_addresses,
 )
 from raftlog.client.cluster_file import ClusterFailed as ClusterFailed
 from raftlog.core.ids import ClusterId, NodeId
@@ -495,8 +495,8 @@ class LocalCluster:
         seconds = to_seconds(seconds)
         names = (f"n{number}" for number in range(1, len(self) + 1_000))
         name = next(name for name in names if name not in self.names and not (self.directory / name).exists())
-        (port,) = reserve_ports(1)
-        process = NodeProcess(self.directory, NodeEntry(name, f"{LOCALHOST}:{port}", joins=True))
+        (address,) = reserve_addresses(1)
+        process = NodeProcess(self.directory, NodeEntry(name, address, joins=True))
         self._processes.append(process)
         self._write_cluster_file()
         self._start(process)
@@ -623,8 +623,8 @@ class LocalCluster:
             self._delete_data()
             founders = tuple(NodeEntry(node.name, node.address) for node in cluster_file.nodes[: self._nodes])
             if copy_warning(self.directory) is not None:
-                ports = zip(founders, reserve_ports(len(founders)), strict=True)
-                founders = tuple(NodeEntry(node.name, f"{LOCALHOST}:{port}") for node, port in ports)
+                moved = zip(founders, reserve_addresses(len(founders)), strict=True)
+                founders = tuple(NodeEntry(node.name, address) for node, address in moved)
             cluster_file = ClusterFile(FORMAT, founders, self._first_machine or cluster_file.machine)
         else:
             return cluster_file

@@ -81,8 +81,8 @@ class ClusterFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                 raise ClusterFailed(f"{directory} is not empty and holds no {FILE}: take another directory")
         except OSError as error:
             raise ClusterFailed(f"{directory} cannot be used: {error.strerror}") from None
-        ports = reserve_ports(DEFAULT_NODES if nodes is None else nodes)
-        entries = (NodeEntry(f"n{n}", f"{LOCALHOST}:{port}") for n, port in enumerate(ports, 1))
+        addresses = reserve_addresses(DEFAULT_NODES if nodes is None else nodes)
+        entries = (NodeEntry(f"n{n}", address) for n, address in enumerate(addresses, 1))
         return cls(FORMAT, tuple(entries), machine)
 
     def write(self, directory: Path) -> None:
@@ -158,3 +158,8 @@ def reserve_ports(count: int) -> list[int]:
             listener.settimeout(1)
             listener.accept()[0].close()  # the side that closes first enters TIME_WAIT
     return ports
+
+
+def reserve_addresses(count: int) -> list[str]:
+    """Return loopback addresses with ports from `reserve_ports`."""
+    return [f"{LOCALHOST}:{port}" for port in reserve_ports(count)]

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.client.cluster_file import reserve_ports
+from raftlog.client.cluster_file import reserve_addresses
 from tests.compatibility.releases import THIS_RELEASE, extract_previous_release
 from tests.support.processes import TIMEOUT
 
@@ -46,7 +46,7 @@ connection.close()
 def test_clients_work_with_a_node_of_the_other_release(tmp_path: Path, is_node_earlier: bool) -> None:
     earlier = extract_previous_release(tmp_path / "earlier")
     nodes, clients = (earlier, THIS_RELEASE) if is_node_earlier else (THIS_RELEASE, earlier)
-    address, log = f"127.0.0.1:{reserve_ports(1)[0]}", tmp_path / "log"
+    address, log = reserve_addresses(1)[0], tmp_path / "log"
     serve = (
         "-m",
         "raftlog",

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from raftlog.client.cluster_file import reserve_ports
+from raftlog.client.cluster_file import reserve_addresses
 from tests.support.preloading import shell_path
 from tests.support.processes import program_output
 
@@ -25,7 +25,7 @@ class Hosts:
 
         def loopback(address: re.Match[str]) -> str:
             if address[1] and address[0] not in self._addresses:
-                self._addresses[address[0]] = f"127.0.0.1:{reserve_ports(1)[0]}"
+                self._addresses[address[0]] = reserve_addresses(1)[0]
             return self._addresses.get(address[0], "127.0.0.1")
 
         return re.sub(r"\b10(?:\.\d+){3}(:\d+)?", loopback, text)

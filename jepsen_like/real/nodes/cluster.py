@@ -34,7 +34,7 @@ from raftlog.admin.members import (
     Unled,
     commands,
 )
-from raftlog.client.cluster_file import reserve_ports
+from raftlog.client.cluster_file import reserve_addresses, reserve_ports
 from raftlog.core.ids import Micros
 from raftlog.core.membership import Member
 from raftlog.core.membership_change import Demote, Describe, Remove
@@ -116,7 +116,7 @@ class ProcessCluster(RaftlogCluster[Host]):
         (first, _), *further = ((name, spec) for name, spec in machines.items() if name not in placed)
         has_front_end = bool(self.front_end)
         for host in self.hosts.values():
-            front_end = f"127.0.0.1:{reserve_ports(1)[0]}" if has_front_end else ""
+            front_end = reserve_addresses(1)[0] if has_front_end else ""
             host.setting = msgspec.structs.replace(
                 host.setting,
                 machine_name=first,
@@ -334,7 +334,7 @@ class ProcessCluster(RaftlogCluster[Host]):
 
 
 def _loopback_addresses(names: Sequence[str]) -> dict[str, str]:
-    return {name: f"127.0.0.1:{port}" for name, port in zip(names, reserve_ports(len(names)), strict=True)}
+    return dict(zip(names, reserve_addresses(len(names)), strict=True))
 
 
 def _find_member(view: MembersView, name: str) -> Member | None:

@@ -7,7 +7,6 @@ import secrets
 import shutil
 import signal
 import ssl
-from asyncio.subprocess import DEVNULL, PIPE, STDOUT
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -19,7 +18,7 @@ import aiohttp
 
 from jepsen_like.real.rehearsal import blobs, cells, configuration
 from jepsen_like.real.rehearsal.configuration import CERTIFICATES, HOST, STORE, TOKENS, Port
-from jepsen_like.real.rehearsal.program import TIME_LIMIT, Program
+from jepsen_like.real.rehearsal.program import TIME_LIMIT, Program, run_to_end
 from jepsen_like.real.rehearsal.report import Violation
 from raftlog import TlsFiles
 from raftlog.admin.certificates import Authority
@@ -216,22 +215,9 @@ class Deployment:
 
     async def raftlog(self, *arguments: str) -> tuple[int, str]:
         """Run a command of the nodes' release, and return its exit code and output."""
-        process = await asyncio.create_subprocess_exec(
-            *(self._python, "-m", "raftlog", *arguments),
-            stdin=DEVNULL,
-            stdout=PIPE,
-            stderr=STDOUT,
-            cwd=self.directory,
-            env=self._environment,
-        )
-        try:
-            output, _ = await process.communicate()
-        except asyncio.CancelledError:
-            with suppress(ProcessLookupError):
-                process.kill()
-            await process.wait()
-            raise
-        return await process.wait(), output.decode(errors="replace").strip()
+        command = (self._python, "-m", "raftlog", *arguments)
+        code, output = await run_to_end(command, self._environment, self.directory)
+        return code, output.strip()
 
     async def get(self, node: Node, path: str) -> tuple[int, str]:
         """Return the status and body of a GET with the read-only token. The status is 0 if there is no response."""

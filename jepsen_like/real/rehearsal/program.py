@@ -1,10 +1,11 @@
-"""A long-running program of the deployment: a node, the proxy or the archiver."""
+"""The programs of a deployment: long-running ones (a node, the proxy, the archiver), and single commands."""
 
 import asyncio
 import shutil
 import signal
-from asyncio.subprocess import DEVNULL, STDOUT
+from asyncio.subprocess import DEVNULL, PIPE, STDOUT
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from jepsen_like.real.nodes.child_process import ChildProcess
@@ -70,6 +71,23 @@ class Program(ChildProcess):
         """Raise Violation if the process has exited without being asked to."""
         if self.exit_code is not None and not self.is_stopping:
             raise Violation(f"{self.name} {_describe_exit(self.exit_code)} unasked: {self.last_words(600)}")
+
+
+async def run_to_end(
+    command: Sequence[str | Path], environment: Mapping[str, str], directory: Path | None = None
+) -> tuple[int, str]:
+    """Run a command, and return its exit code and output. Cancellation kills the command."""
+    process = await asyncio.create_subprocess_exec(
+        *command, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT, cwd=directory, env=environment
+    )
+    try:
+        output, _ = await process.communicate()
+    except asyncio.CancelledError:
+        with suppress(ProcessLookupError):
+            process.kill()
+        await process.wait()
+        raise
+    return await process.wait(), output.decode(errors="replace")
 
 
 def _describe_exit(code: int) -> str:

@@ -5,7 +5,6 @@ import os
 import re
 import sys
 import time
-from asyncio.subprocess import DEVNULL, PIPE, STDOUT
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -14,7 +13,7 @@ from pathlib import Path
 
 import aiohttp
 
-from jepsen_like.real.rehearsal.program import TIME_LIMIT
+from jepsen_like.real.rehearsal.program import TIME_LIMIT, run_to_end
 from jepsen_like.real.rehearsal.report import Violation
 from jepsen_like.real.releases import environment
 from jepsen_like.real.releases.hosts import Host, NodeHost
@@ -262,15 +261,14 @@ class Rollout:
 
     async def raftlog(self, *words: str) -> tuple[int, str]:
         """Run a command against the cluster, and return its exit code and output."""
-        process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "raftlog", *words, *(f"--node={host.address}" for host in self.hosts)),
-            stdin=DEVNULL,
-            stdout=PIPE,
-            stderr=STDOUT,
-            env=environment.inherited_variables(),
+        command = (
+            sys.executable,
+            "-m",
+            "raftlog",
+            *words,
+            *(f"--node={host.address}" for host in self.hosts),
         )
-        output, _ = await process.communicate()
-        return await process.wait(), output.decode(errors="replace")
+        return await run_to_end(command, environment.inherited_variables())
 
     # -- kills
 

@@ -13,7 +13,7 @@ import pytest
 
 from raftlog import CallFailed, CallUnknown, Client, Machine, command, query
 from raftlog.admin import Operator, StatusReply
-from raftlog.client.cluster_file import reserve_ports
+from raftlog.client.cluster_file import reserve_addresses
 from statemachines.kv import KeyValue
 from tests.integration.groups.machines import Notes
 from tests.support import ROOT
@@ -78,7 +78,7 @@ class NodeProcesses:
     def __init__(self, folder: Path, stack: ExitStack) -> None:
         self._folder, self._stack = folder, stack
         names = "n1", "n2", "n3", "n4", "restored"
-        self.address = {name: f"127.0.0.1:{port}" for name, port in zip(names, reserve_ports(5), strict=True)}
+        self.address = dict(zip(names, reserve_addresses(5), strict=True))
         self.running: dict[str, RunningNode] = {}
 
     async def start(self, name: str, source: str, *flags: str) -> None:

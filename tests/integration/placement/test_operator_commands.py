@@ -9,7 +9,7 @@ import pytest
 from raftlog import shard_of_key
 from raftlog.admin import Operator
 from raftlog.admin.bootstrap import initialise
-from raftlog.client.cluster_file import reserve_ports
+from raftlog.client.cluster_file import reserve_addresses
 from raftlog.server import Address, Server
 from tests.support.polling import until
 from tests.support.processes import raftlog
@@ -46,7 +46,7 @@ async def error_of(*words):
 
 
 async def test_commands_select_shards_and_shards_follow_new_addresses(tmp_path, monkeypatch):
-    old = [f"127.0.0.1:{port}" for port in reserve_ports(3)]
+    old = reserve_addresses(3)
     monkeypatch.setenv("RAFTLOG_NODES", old[0])
     async with running(tmp_path, old) as nodes:
         await output_of("machine", "add", "carts=kv", "--shards", 3, "--replicas", 2)
@@ -106,7 +106,7 @@ async def test_commands_select_shards_and_shards_follow_new_addresses(tmp_path, 
 
 
 async def test_timers_cover_the_other_shards_while_one_is_down(tmp_path, monkeypatch):
-    addresses = [f"127.0.0.1:{port}" for port in reserve_ports(3)]
+    addresses = reserve_addresses(3)
     monkeypatch.setenv("RAFTLOG_NODES", addresses[0])
     async with running(tmp_path, addresses) as nodes:
         await output_of("machine", "add", "carts=kv", "--shards", 3, "--replicas", 1)
@@ -125,7 +125,7 @@ async def test_timers_cover_the_other_shards_while_one_is_down(tmp_path, monkeyp
 
 
 async def test_a_key_is_located_and_its_shard_is_moved_by_hand(tmp_path, monkeypatch):
-    addresses = [f"127.0.0.1:{port}" for port in reserve_ports(3)]
+    addresses = reserve_addresses(3)
     monkeypatch.setenv("RAFTLOG_NODES", addresses[0])
     async with running(tmp_path, addresses):
         await output_of("machine", "add", "carts=kv", "--shards", 3, "--replicas", 2)

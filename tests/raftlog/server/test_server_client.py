@@ -7,7 +7,7 @@ import pytest
 
 from raftlog import CallFailed, Machine, query
 from raftlog.admin.bootstrap import InitialCluster
-from raftlog.client.cluster_file import reserve_ports
+from raftlog.client.cluster_file import reserve_addresses
 from raftlog.core.ids import META_GROUP
 from raftlog.extend import AnswerLater
 from raftlog.server import Address, Server
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.real
 
 @pytest.mark.medium
 async def test_it_needs_no_connection_to_its_own_node_and_follows_the_leader(tmp_path):
-    addresses = tuple(f"127.0.0.1:{port}" for port in reserve_ports(2))
+    addresses = tuple(reserve_addresses(2))
     async with AsyncExitStack() as stack:
         more = {"initial": InitialCluster(addresses, 2)}
         own, other = [

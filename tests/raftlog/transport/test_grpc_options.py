@@ -12,7 +12,7 @@ import grpc
 import grpc.aio
 import pytest
 
-from raftlog.client.cluster_file import reserve_ports
+from raftlog.client.cluster_file import reserve_addresses
 from raftlog.transport import grpc_options
 from raftlog.transport.grpc_errors import GRPC_ERRORS
 from raftlog.transport.grpc_options import open_channel, server_options
@@ -142,7 +142,7 @@ async def test_a_call_ends_if_its_server_stops_while_the_channel_connects(answer
                     await call.write(b"x")
                     outcomes["answered"] += await call.read() == b"x"
 
-    address, outcomes = f"127.0.0.1:{reserve_ports(1)[0]}", Counter()
+    address, outcomes = reserve_addresses(1)[0], Counter()
     server = await asyncio.create_subprocess_exec(sys.executable, "-c", _RESTARTING_SERVER, address)
     try:
         async with asyncio.timeout(240):

@@ -8,7 +8,7 @@ import pytest
 from raftlog import Machine, command
 from raftlog.admin.bootstrap import InitialCluster
 from raftlog.admin.certificates import Authority
-from raftlog.client.cluster_file import reserve_ports
+from raftlog.client.cluster_file import reserve_addresses, reserve_ports
 from raftlog.node.limits import NodeLimits
 from raftlog.server import Address, BadOptions, CannotServe, ServeOptions, Server
 from raftlog.transport.tls import TlsFiles
@@ -95,7 +95,7 @@ class BlobsFrontEnd:
 
 @pytest.mark.slow
 async def test_the_largest_command_of_a_front_end_reaches_every_node(tmp_path):
-    addresses = tuple(f"127.0.0.1:{port}" for port in reserve_ports(3))
+    addresses = tuple(reserve_addresses(3))
     async with AsyncExitStack() as stack:
         servers = []
         for number, address in enumerate(addresses):

@@ -9,7 +9,7 @@ import pytest
 from raftlog.admin import Operator, StatusReply
 from raftlog.admin.bootstrap import initialise
 from raftlog.client import Client
-from raftlog.client.cluster_file import reserve_ports
+from raftlog.client.cluster_file import reserve_addresses
 from raftlog.server import Address, Server
 from statemachines.counter import Counter
 from tests.integration.groups.machines import Notes
@@ -20,10 +20,6 @@ from tests.support.servers import CLUSTER, options
 pytestmark = pytest.mark.real
 
 NAMES = ("n1", "n2", "n3")
-
-
-def free_addresses(count: int) -> list[str]:
-    return [f"127.0.0.1:{port}" for port in reserve_ports(count)]
 
 
 def node(directory: Path, address: str) -> Server:
@@ -40,7 +36,7 @@ async def member_addresses(operator: Operator, address: str) -> list[dict[str, s
 async def test_members_that_swapped_addresses_find_each_other_after_readdress(
     tmp_path: Path,
 ) -> None:
-    old = dict(zip(NAMES, free_addresses(3), strict=True))
+    old = dict(zip(NAMES, reserve_addresses(3), strict=True))
     new = dict(zip(NAMES, (old["n2"], old["n3"], old["n1"]), strict=True))
     flags = [f"{name}={address}" for name, address in new.items()]
     async with AsyncExitStack() as stack, Operator() as operator:
@@ -76,7 +72,7 @@ def has_no_moves(directory: Path) -> bool:
 
 @pytest.mark.medium
 async def test_invalid_readdress_arguments_are_refused_and_the_last_run_counts(tmp_path: Path) -> None:
-    (address,) = free_addresses(1)
+    (address,) = reserve_addresses(1)
     async with node(tmp_path / "n1", address), Operator() as operator:
         await initialise(operator, [address], CLUSTER)
 
