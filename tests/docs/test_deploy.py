@@ -2,7 +2,6 @@
 
 import json
 import re
-import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +15,7 @@ from raftlog.server import ServeOptions
 from raftlog.server.http_app import probe_routes
 from statemachines.kv import KeyValue
 from tests.support import ROOT
-from tests.support.processes import parse_options
+from tests.support.processes import parse_options, run_program
 
 DEPLOY = ROOT / "docs/deploy"
 
@@ -50,9 +49,7 @@ def test_the_flags_of_the_kubernetes_pods_exist() -> None:
 def test_a_pod_has_started_once_the_next_pod_of_an_update_may_stop(pod: str, asked: str) -> None:
     *shell, script = stateful_set()[1]["startupProbe"]["exec"]["command"]
     refusing = 'raftlog() { echo "$@"; return 1; }; '
-    done = subprocess.run(
-        [*shell, f"POD={pod}; {refusing}{script}"], capture_output=True, text=True, check=False
-    )
+    done = run_program([*shell, f"POD={pod}; {refusing}{script}"])
     assert (done.returncode, done.stdout) == ((1, f"may-stop {asked}\n") if asked else (0, ""))
 
 

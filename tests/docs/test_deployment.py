@@ -1,7 +1,6 @@
 """Follows docs/deployment.md on one host, without systemd."""
 
 import re
-import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -9,6 +8,7 @@ import pytest
 
 from tests.docs.hosts import Hosts
 from tests.docs.pages import blocks
+from tests.support.processes import run_program
 
 
 @pytest.mark.real
@@ -40,9 +40,7 @@ def test_a_loop_updates_nodes_only_after_both_checks(section, update, count, fai
     # Shell functions stand in for the programs. The overrides of `kubectl run` hold its check.
     stand_in = f'{{ echo "$*"; case "$*" in docs*) ;; *{failing}*) return 1;; esac; }}'
     functions = "".join(f"{program}() {stand_in}\n" for program in ("raftlog", "ssh", "docker", "kubectl"))
-    output = subprocess.run(
-        ["sh", "-c", functions + loop], capture_output=True, text=True, check=False
-    ).stdout
+    output = run_program(["sh", "-c", functions + loop]).stdout
     steps = re.findall(f"check-release|may-stop|{update}", output)
     expected = ["check-release", *["may-stop", update] * count]
     assert steps == (expected if failing == "nothing" else expected[: expected.index(failing) + 1])

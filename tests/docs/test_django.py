@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.docs.pages import blocks
-from tests.support.processes import initialise_cluster, running_node
+from tests.support.processes import initialise_cluster, run_program, running_node
 
 SETTINGS = """
 INSTALLED_APPS = ["shop"]
@@ -95,14 +95,11 @@ def test_the_examples_run_as_a_project(tmp_path: Path) -> None:
     (shop / "tests.py").write_text(TESTS)
 
     def manage(*command: str, text: str = "") -> str:
-        done = subprocess.run(
+        done = run_program(
             [sys.executable, "-m", "django", *command],
             cwd=tmp_path,
             env={**os.environ, "DJANGO_SETTINGS_MODULE": "settings", "PYTHONPATH": str(tmp_path)},
             input=text,
-            capture_output=True,
-            text=True,
-            check=False,
         )
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout

@@ -2,7 +2,6 @@
 
 import smtplib
 import socket
-import subprocess
 import sys
 from pathlib import Path
 
@@ -12,6 +11,7 @@ from raftlog import CheckFailed, Machine, command
 from raftlog.checks.determinism import check_machine
 from raftlog.machine.calls import encode_call
 from tests.docs.pages import blocks
+from tests.support.processes import run_program
 
 SIMULATED = """
 import pytest
@@ -65,5 +65,5 @@ def test_the_example_passes_its_own_tests(tmp_path: Path) -> None:
         (tmp_path / source.split()[1]).write_text(source)
     (tmp_path / "test_simulated.py").write_text(SIMULATED)
     command = [sys.executable, "-m", "pytest", "-q", "--simulate-seeds=1", "--basetemp", tmp_path / "temp"]
-    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=240, check=False)
+    result = run_program(command, cwd=tmp_path)
     assert "2 passed" in result.stdout, result.stdout + result.stderr

@@ -1,7 +1,6 @@
 """The package `raftlog`: it imports no gRPC at first, exports its names, and has the installed version."""
 
 import importlib.metadata
-import subprocess
 import sys
 
 import pytest
@@ -11,13 +10,13 @@ from raftlog import extend
 from raftlog.cli.exit_codes import Exit
 from raftlog.node.membership.removal import EXIT_CODE
 from tests.support import ROOT
+from tests.support.processes import program_output
 
 
 def modules_after(statement: str) -> set[str]:
     """The names of all modules a fresh interpreter has loaded after `statement`."""
     script = f"import sys\n{statement}\nprint('\\n'.join(sys.modules))"
-    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
-    return set(done.stdout.split())
+    return set(program_output([sys.executable, "-c", script]).split())
 
 
 @pytest.mark.medium

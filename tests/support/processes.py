@@ -63,7 +63,9 @@ def succeed(*arguments: str | Path) -> str:
     return done.out
 
 
-def run_program(command: Any, timeout: float = TIMEOUT, **options: Any) -> subprocess.CompletedProcess[str]:
+def run_program(
+    command: Any, timeout: float | None = TIMEOUT, **options: Any
+) -> subprocess.CompletedProcess[str]:
     """Run any program and capture its output as text. The options are those of `subprocess.run`."""
     return subprocess.run(command, capture_output=True, text=True, timeout=timeout, check=False, **options)
 

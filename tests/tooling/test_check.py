@@ -3,11 +3,11 @@
 import os
 import pathlib
 import shutil
-import subprocess
 
 import pytest
 
 from tests.support import ROOT
+from tests.support.processes import run_program
 from tests.tooling import check
 
 
@@ -47,13 +47,7 @@ def test_ci_runs_every_part_and_fails_when_one_fails(tmp_path: pathlib.Path, fai
     for program in ("micromamba", "apt-get", "id"):  # or the test would install programs
         (tmp_path / program).symlink_to(shutil.which("false"))
     path = f"{tmp_path}{os.pathsep}{os.environ['PATH']}"
-    done = subprocess.run(
-        ["bash", str(ROOT / ".ci" / "run")],
-        env={**os.environ, "PATH": path},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    done = run_program(["bash", str(ROOT / ".ci" / "run")], env={**os.environ, "PATH": path})
     assert done.returncode == code
     parts = ["check site", "test-sample test-lowest test-spaced", "rehearse sim", "test-rest"]
     ends = [f"make {part}: exit code {int(part.split()[0] == failing)}" for part in parts]

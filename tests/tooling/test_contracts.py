@@ -2,13 +2,13 @@
 
 import pathlib
 import re
-import subprocess
 import sys
 import tomllib
 
 import pytest
 
 from tests.support import ROOT
+from tests.support.processes import run_program
 from tests.tooling.check import IMPORT_LINTER
 
 # A small project of the real shape in which nothing is forbidden; each breach below adds one line to it.
@@ -117,7 +117,7 @@ def check_contracts(root: pathlib.Path) -> tuple[bool, str]:
     (root / "pyproject.toml").write_bytes((ROOT / "pyproject.toml").read_bytes())
     command = [sys.executable, "-P", "-c", "import sys; sys.path.insert(0, '.'); " + IMPORT_LINTER]
     command += ["--no-logo", "--no-cache"]
-    done = subprocess.run(command, cwd=root, capture_output=True, text=True, check=False)
+    done = run_program(command, cwd=root)
     assert "Contracts: " in done.stdout, f"the linter did not run: {done.stdout}{done.stderr}"
     return done.returncode == 0, done.stdout
 

@@ -13,6 +13,7 @@ import pytest
 
 from raftlog.client.cluster_file import reserve_ports
 from tests.support import ROOT
+from tests.support.processes import program_output, run_program
 
 TIMEOUT = 180.0
 """Seconds until the cluster reaches a state by itself."""
@@ -47,18 +48,14 @@ class Containers:
         self._environ["RAFTLOG_NODES"] = ",".join(f"127.0.0.1:{port}" for port in ports)
 
     def compose(self, *words: str, fails: bool = False) -> str:
-        done = subprocess.run(
-            [*self._compose, *words], cwd=ROOT, env=self._environ, capture_output=True, text=True, check=False
-        )
+        done = run_program([*self._compose, *words], cwd=ROOT, env=self._environ, timeout=None)
         assert fails or done.returncode == 0, f"{words}: {done.stdout}{done.stderr}"
         return done.stdout + done.stderr
 
     def raftlog(self, *words: str) -> tuple[int, str]:
         """The command, from the host and through the published ports."""
         command = [sys.executable, "-m", "raftlog", *words]
-        done = subprocess.run(
-            command, cwd=ROOT, env=self._environ, capture_output=True, text=True, check=False
-        )
+        done = run_program(command, cwd=ROOT, env=self._environ, timeout=None)
         return done.returncode, done.stdout
 
     def roles(self) -> list[str]:
@@ -134,10 +131,10 @@ def test_a_run_on_containers_passes_and_removes_them(tmp_path: Path) -> None:
     compose_command()
     words = ["--schedule=mix", "--seconds=60", f"--dir={tmp_path}", "--compose=docker-compose.yml", "--json"]
     command = [sys.executable, "-m", "jepsen_like", "real", *words]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    done = run_program(command, cwd=ROOT, timeout=None)
     assert done.returncode == 0, done.stdout + done.stderr
     (report,) = json.loads(done.stdout)
     assert {each["fault"]["fault"] for each in report["struck"]} <= {"Kill", "Pause", "Partition"}
     assert "log" in {each["checker"] for each in report["judged"]}
-    left = subprocess.run(["docker", "ps", "--all"], capture_output=True, text=True, check=True).stdout
+    left = program_output(["docker", "ps", "--all"], timeout=None)
     assert "raftlog-jepsen" not in left

@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.processes import run_program
+
 BALLAST = "ballast"
 
 
@@ -19,12 +21,7 @@ def small_disks(directory: Path, names: Sequence[str], megabytes: int) -> Iterat
         for name in names:
             at = directory / name
             at.mkdir(parents=True, exist_ok=True)
-            done = subprocess.run(
-                ["mount", "-t", "tmpfs", "-o", f"size={megabytes}m", "tmpfs", str(at)],
-                capture_output=True,
-                text=True,
-                check=False,
-            )
+            done = run_program(["mount", "-t", "tmpfs", "-o", f"size={megabytes}m", "tmpfs", str(at)])
             if done.returncode != 0:
                 pytest.skip(
                     f"no file system may be mounted here, so no disk filled up: {done.stderr.strip()}"

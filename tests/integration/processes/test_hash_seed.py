@@ -3,7 +3,6 @@
 import asyncio
 import json
 import stat
-import subprocess
 import sys
 from contextlib import ExitStack
 
@@ -15,7 +14,15 @@ from raftlog.util.process import hash_seed
 from tests.integration.processes.rota import Rota
 from tests.support import ROOT
 from tests.support.polling import wait_until
-from tests.support.processes import TIMEOUT, process, program_output, raftlog, running_node, succeed
+from tests.support.processes import (
+    TIMEOUT,
+    process,
+    program_output,
+    raftlog,
+    run_program,
+    running_node,
+    succeed,
+)
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.new_interpreters]
 
@@ -135,9 +142,7 @@ def test_a_node_starts_with_the_seed_in_its_directory_whatever_the_flags_of_pyth
     )
     hash_seed.write(tmp_path, 1234)
     serve = "-m", "raftlog", "serve", "--data-dir", tmp_path, "--machine", "seeded:Missing"
-    done = subprocess.run(
-        [sys.executable, *flags, *serve], cwd=tmp_path, capture_output=True, text=True, check=False
-    )
+    done = run_program([sys.executable, *flags, *serve], cwd=tmp_path)
     plain = [flag.replace("R", "") for flag in flags if flag not in ("-E", "-I")]
     assert done.stdout == program_output(
         [sys.executable, *plain, tmp_path / "seeded.py"], env={"PYTHONHASHSEED": "1234"}

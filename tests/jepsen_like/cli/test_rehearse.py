@@ -1,7 +1,6 @@
 """The production rehearsal, from the command line."""
 
 import json
-import subprocess
 import sys
 from pathlib import Path
 
@@ -11,6 +10,7 @@ from jepsen_like.cli import run
 from jepsen_like.real.rehearsal import deployment
 from jepsen_like.real.rehearsal.disturbances import DISTURBANCES
 from jepsen_like.util.exit_codes import Exit
+from tests.support.processes import run_program
 
 
 @pytest.mark.accept  # `make rehearse` runs it, with a longer time limit than other tests have
@@ -20,7 +20,7 @@ from jepsen_like.util.exit_codes import Exit
 @pytest.mark.skipif(deployment.find_nginx() is None, reason="nginx is not installed")
 def test_a_minute_of_every_disturbance_is_clean(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "jepsen_like", "rehearse", "--duration", "60", "--seed", "1", "--json"]
-    done = subprocess.run([*command, "--dir", tmp_path], capture_output=True, text=True, check=False)
+    done = run_program([*command, "--dir", tmp_path], timeout=None)
     assert done.returncode == Exit.CLEAN, f"{' '.join(command)}\n{done.stdout}\n{done.stderr}"
     report = json.loads(done.stdout)
     assert report["outcome"] == "passed"

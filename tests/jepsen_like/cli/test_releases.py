@@ -1,7 +1,6 @@
 """The rehearsal of releases, from the command line."""
 
 import json
-import subprocess
 import sys
 from pathlib import Path
 from typing import get_args
@@ -10,6 +9,7 @@ import pytest
 
 from jepsen_like.real.releases.plan import Change, Method, Place
 from jepsen_like.util.exit_codes import Exit
+from tests.support.processes import run_program
 
 # `make rehearse` runs these tests, with a longer time limit than other tests have.
 pytestmark = [pytest.mark.accept, pytest.mark.real, pytest.mark.new_interpreters, pytest.mark.linux]
@@ -17,9 +17,7 @@ pytestmark = [pytest.mark.accept, pytest.mark.real, pytest.mark.new_interpreters
 
 def rehearse(directory: Path, *flags: str) -> dict[str, int]:
     command = [sys.executable, "-m", "jepsen_like", "releases", *flags]
-    done = subprocess.run(
-        [*command, "--json", "--dir", directory], capture_output=True, text=True, check=False
-    )
+    done = run_program([*command, "--json", "--dir", directory], timeout=None)
     assert done.stdout, done.stderr
     report = json.loads(done.stdout)
     assert done.returncode == Exit.CLEAN, f"{' '.join(command)}\n{done.stderr}\n{report['failure']}"

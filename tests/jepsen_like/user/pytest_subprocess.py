@@ -1,11 +1,11 @@
 """Runs pytest in another process, as users do, with the project's plugin."""
 
 import os
-import subprocess
 import sys
 from pathlib import Path
 
 from tests.support import ROOT
+from tests.support.processes import run_program
 
 REMOVED_VARIABLES = ("PYTEST_", "JEPSEN_LIKE_")
 
@@ -19,7 +19,5 @@ def run_pytest(folder: Path, *words: str) -> str:
     # The hash seed is fixed, so that a machine that depends on it shows it every time.
     environment |= {"PYTHONPATH": str(ROOT), "PYTHONHASHSEED": "0", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     fixed = [sys.executable, "-m", "pytest", "-p", "jepsen_like.pytest_plugin", "-p", "no:cacheprovider"]
-    done = subprocess.run(
-        [*fixed, *words], cwd=folder, env=environment, capture_output=True, text=True, check=False
-    )
+    done = run_program([*fixed, *words], cwd=folder, env=environment)
     return done.stdout + done.stderr

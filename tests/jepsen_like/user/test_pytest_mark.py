@@ -1,6 +1,5 @@
 """The pytest plugin for simulations, run in another pytest, with and without pytest-asyncio."""
 
-import subprocess
 import sys
 from importlib.metadata import entry_points
 from pathlib import Path
@@ -9,6 +8,7 @@ import pytest
 
 from tests.jepsen_like.user.pytest_subprocess import run_pytest
 from tests.support import ROOT
+from tests.support.processes import program_output
 
 MACHINE = """
 import asyncio
@@ -208,14 +208,10 @@ def test_the_plugin_imports_nothing_until_it_is_used() -> None:
     asked = (
         "import sys, jepsen_like.pytest_plugin; print([n for n in sys.modules if n.split('.')[0] in names])"
     )
-    done = subprocess.run(
-        [sys.executable, "-c", f"names = ('raftlog', 'msgspec', 'grpc', 'rich'); {asked}"],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        check=True,
+    output = program_output(
+        [sys.executable, "-c", f"names = ('raftlog', 'msgspec', 'grpc', 'rich'); {asked}"], cwd=ROOT
     )
-    assert done.stdout.strip() == "[]", done.stdout
+    assert output.strip() == "[]", output
 
 
 def test_this_pytest_knows_the_mark(pytestconfig: pytest.Config) -> None:

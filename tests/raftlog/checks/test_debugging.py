@@ -3,7 +3,6 @@
 import logging
 import os
 import pty
-import subprocess
 import sys
 from pprint import pprint
 
@@ -12,6 +11,7 @@ import pytest
 from jepsen_like import SimulationFailed, simulate
 from raftlog import CheckFailed, Machine, check_machine, command, encode_call
 from raftlog.checks.debugging import TERMINAL_VARIABLE
+from tests.support.processes import run_program
 
 QUICK = {"span": "2s", "faults": (), "clients": 1, "another_process": False, "slow": None}
 
@@ -140,13 +140,8 @@ def test_in_a_terminal_the_debugger_opens_once_in_the_command(tmp_path):
     keyboard, terminal = pty.openpty()
     try:
         os.write(keyboard, b"p amount + 1, __import__('time').time() > 0\nc\n" * 2 + b"q\n" + b"\x04" * 9)
-        output = subprocess.run(
-            [sys.executable, "-m", "pytest", "-Werror", "-pno:asyncio"],
-            cwd=tmp_path,
-            stdin=terminal,
-            capture_output=True,
-            text=True,
-            check=False,
+        output = run_program(
+            [sys.executable, "-m", "pytest", "-Werror", "-pno:asyncio"], cwd=tmp_path, stdin=terminal
         ).stdout
     finally:
         os.close(keyboard)

@@ -1,10 +1,11 @@
 """`--machine` finds a user's module named `statemachines` and the package of that name in raftlog."""
 
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from tests.support.processes import run_program
 
 MINE = """
 from raftlog import Machine, command
@@ -49,7 +50,5 @@ def test_user_modules_and_ours_named_statemachines_are_both_found(
     for name, content in files.items():
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text(content)
-    done = subprocess.run(
-        [sys.executable, "-c", FIND, *spec], cwd=tmp_path, capture_output=True, text=True, check=False
-    )
+    done = run_program([sys.executable, "-c", FIND, *spec], cwd=tmp_path)
     assert (done.stdout.strip(), done.stderr) == (found, "")

@@ -13,6 +13,7 @@ from raftlog.deploy.old_code.source_store import StoredClass, StoredModule
 from raftlog.machine.code.sources import digest_of
 from raftlog.past.stored_imports import NAMES, PATHS
 from tests.support import ROOT
+from tests.support.processes import run_program
 
 pytestmark = pytest.mark.medium
 
@@ -57,9 +58,7 @@ class First(Plain):
 
 
 def run(program: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False
-    )
+    return run_program([sys.executable, "-c", program], cwd=ROOT)
 
 
 def store(tmp_path: Path, module: str, source: str) -> str:

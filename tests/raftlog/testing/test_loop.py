@@ -1,7 +1,6 @@
 """`SimLoop`: virtual time, the order of callbacks, leaked tasks and deadlocks."""
 
 import asyncio
-import subprocess
 import sys
 import textwrap
 import threading
@@ -15,6 +14,7 @@ from hypothesis import strategies as st
 
 from raftlog.testing.determinism_guard import outside
 from raftlog.testing.loop import SimDeadlock, SimLeak, SimLoop, SimTimeLimit, run
+from tests.support.processes import program_output
 
 pytestmark = pytest.mark.virtual_time
 
@@ -97,12 +97,9 @@ def test_equal_programs_run_equally_under_any_hash_seed() -> None:
         """
     )
     runs = {
-        subprocess.run(
-            [sys.executable, "-c", program],
-            env={"PYTHONHASHSEED": seed, "PYTHONPATH": ":".join(sys.path)},
-            capture_output=True,
-            check=True,
-        ).stdout
+        program_output(
+            [sys.executable, "-c", program], env={"PYTHONHASHSEED": seed, "PYTHONPATH": ":".join(sys.path)}
+        )
         for seed in ("1", "2", "3")
     }
     assert len(runs) == 1

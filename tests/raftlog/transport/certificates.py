@@ -1,10 +1,11 @@
 """Certificates for TLS tests, valid for one day, made with the openssl command."""
 
 import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
+
+from tests.support.processes import program_output
 
 
 def openssl() -> str:
@@ -36,5 +37,4 @@ _NEW_KEY = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes
 
 
 def _run(*arguments: str | Path) -> None:
-    done = subprocess.run([openssl(), *map(str, arguments)], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
+    program_output([openssl(), *map(str, arguments)])

@@ -1,6 +1,5 @@
 """TLS between nodes and for clients: trusted and refused certificates, and errors for unusable files."""
 
-import subprocess
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -23,6 +22,7 @@ from tests.raftlog.transport.peer.transport_contract import (
 from tests.raftlog.transport.peer.transport_contract import (
     frames_arrive_in_order_within_a_lane as frames_arrive,
 )
+from tests.support.processes import program_output
 
 pytestmark = pytest.mark.real
 
@@ -115,10 +115,8 @@ def test_bad_files_are_named(folder: Path) -> None:
         (folder / f"marked-{name}").write_text((folder / name).read_text(), "utf-8-sig")
     locked = folder / "locked.key"
     openssl()
-    subprocess.run(
-        ["openssl", "ec", "-in", folder / "node.key", "-aes128", "-passout", "pass:x", "-out", locked],
-        check=True,
-        capture_output=True,
+    program_output(
+        ["openssl", "ec", "-in", folder / "node.key", "-aes128", "-passout", "pass:x", "-out", locked]
     )
     for tls, words in [
         (

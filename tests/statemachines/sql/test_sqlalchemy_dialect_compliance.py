@@ -5,7 +5,6 @@ The suite's pytest plugin takes over collection, so the suite runs in a process 
 
 import os
 import re
-import subprocess
 import sys
 import xml.etree.ElementTree as ET
 from collections import Counter
@@ -15,6 +14,7 @@ import pytest
 
 from statemachines.sql import dbapi
 from tests.support import ROOT
+from tests.support.processes import run_program
 
 PROJECT = {
     "pytest.ini": "[pytest]\npython_classes = *Test\n",
@@ -43,13 +43,11 @@ def run_suite(folder: Path, url: str) -> dict[str, str]:
     folder.mkdir()
     for name, text in PROJECT.items():
         (folder / name).write_text(text)
-    done = subprocess.run(
+    done = run_program(
         [sys.executable, "-m", "pytest", "-q", "--tb=line", "--junitxml=report.xml", "--dburi", url],
         cwd=folder,
         env={**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
-        capture_output=True,
-        text=True,
-        check=False,
+        timeout=None,
     )
     assert done.returncode in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED), done.stdout + done.stderr
     outcomes = {}

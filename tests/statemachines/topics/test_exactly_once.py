@@ -14,6 +14,7 @@ import pytest
 
 from statemachines.topics import Topics
 from tests.support import ROOT
+from tests.support.processes import run_program
 
 pytestmark = [pytest.mark.real, pytest.mark.accept]
 
@@ -27,7 +28,7 @@ def environment(tmp_path_factory):
     """With the example's own packages first on the path."""
     packages = tmp_path_factory.mktemp("packages")
     install = [sys.executable, "-m", "pip", "install", "-q", "--target", packages, "-r", "requirements.txt"]
-    if (done := subprocess.run(install, cwd=EXAMPLE, capture_output=True, text=True, check=False)).returncode:
+    if (done := run_program(install, cwd=EXAMPLE, timeout=None)).returncode:
         pytest.skip(f"needs a package index with quixstreams: {done.stderr[-300:]}")
     return {**os.environ, "PYTHONPATH": str(packages)}
 

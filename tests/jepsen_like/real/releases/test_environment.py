@@ -1,6 +1,5 @@
 """An environment runs the release that was installed in it."""
 
-import subprocess
 from pathlib import Path
 from typing import get_args
 
@@ -8,6 +7,7 @@ import pytest
 
 from jepsen_like.real.releases.environment import install, variables
 from jepsen_like.real.releases.plan import Place, Release
+from tests.support.processes import run_program
 
 BOOK = """
 from importlib.metadata import version
@@ -28,12 +28,5 @@ def test_every_part_of_a_release_reaches_the_results(tmp_path: Path, code: int) 
     release = Release(code=code, library=3, data=4, setting=5, marks=(6,), options=(7,), renames=renames)
     install(release, environment := tmp_path / "environment")
     command = [environment / "bin/python", "-c", BOOK]
-    done = subprocess.run(
-        command,
-        cwd=tmp_path,
-        env=variables(release, environment),
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    done = run_program(command, cwd=tmp_path, env=variables(release, environment))
     assert (done.stdout, done.stderr) == (f"({code}, 3, 4, 5) {{'parameter_7': 9}} 1 5 3.0\n", "")

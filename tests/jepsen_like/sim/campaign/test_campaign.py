@@ -1,6 +1,5 @@
 """Campaigns run every seed once, even if worker processes die."""
 
-import subprocess
 import sys
 from pathlib import Path
 
@@ -12,6 +11,7 @@ from jepsen_like.sim.campaign.campaign import Campaign, CampaignReport
 from jepsen_like.sim.campaign.ledger import read
 from jepsen_like.sim.campaign.statistics import Tally
 from tests.jepsen_like.sim.campaign import fake_simulator
+from tests.support.processes import program_output
 
 
 def run_campaign(campaign: Campaign) -> CampaignReport:
@@ -72,16 +72,14 @@ def test_a_worker_that_has_grown_large_is_replaced(monkeypatch: pytest.MonkeyPat
 @pytest.mark.medium
 def test_memory_of_the_parent_process_is_not_counted() -> None:
     held = b"\1" * (64 << 20)
-    printed = subprocess.run(
+    printed = program_output(
         [
             sys.executable,
             "-c",
             "from jepsen_like.sim.campaign.worker import peak_memory; print(peak_memory())",
-        ],
-        capture_output=True,
-        check=True,
+        ]
     )
-    assert 4 << 20 < int(printed.stdout) < len(held)
+    assert 4 << 20 < int(printed) < len(held)
 
 
 @pytest.mark.medium

@@ -1,7 +1,6 @@
 """The explorer, which tries every order of events in a small cluster, finds planted bugs on shortest paths, and none in
 correct code."""
 
-import subprocess
 import sys
 from functools import cache
 
@@ -19,6 +18,7 @@ from jepsen_like.sim.explore.steps import StepCache, StepResult
 from tests.golden.harness.script import ScriptFailed, run
 from tests.jepsen_like.sim.explore.planted_bugs import KILLS, Kill, hunt
 from tests.support import ROOT
+from tests.support.processes import program_output
 from tests.support.seeds import few, sampled
 
 SMALL = msgspec.structs.replace(SCOPES["two-nodes"], name="small", timeouts=2)
@@ -159,14 +159,9 @@ def test_the_search_does_not_depend_on_the_hash_seed() -> None:
         "print(report, search._codes[-1], sum(search._seen))"
     )
     outputs = [
-        subprocess.run(
-            [sys.executable, "-c", script],
-            cwd=ROOT,
-            env={"PYTHONHASHSEED": seed, "PYTHONPATH": str(ROOT)},
-            capture_output=True,
-            text=True,
-            check=True,
-        ).stdout
+        program_output(
+            [sys.executable, "-c", script], cwd=ROOT, env={"PYTHONHASHSEED": seed, "PYTHONPATH": str(ROOT)}
+        )
         for seed in ("1", "4711")
     ]
     assert outputs[0] == outputs[1]

@@ -1,10 +1,11 @@
 """The sandbox beside tools that patch the same functions, whichever comes first. Each case has its own process."""
 
-import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from tests.support.processes import program_output
 
 _PRELUDE = """
 import dataclasses, datetime, gc, os, pickle, random, socket, subprocess, threading, time, uuid
@@ -126,11 +127,4 @@ _PATCH = "from gevent import monkey; monkey.patch_all()\n"
     ],
 )
 def test_commands_stay_deterministic(program):
-    done = subprocess.run(
-        [sys.executable, "-c", program],
-        cwd=Path(__file__).parents[4],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stderr
+    program_output([sys.executable, "-c", program], cwd=Path(__file__).parents[4])
