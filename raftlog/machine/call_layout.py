@@ -51,7 +51,6 @@ from raftlog.machine.values.serialization import USER_ERRORS
 from raftlog.machine.values.type_tree import has_renamed_keys
 
 _split_array = msgspec.msgpack.Decoder(list[Raw]).decode
-_split_fields = msgspec.msgpack.Decoder(dict[str, Raw]).decode
 _decode_names = msgspec.msgpack.Decoder(list[str]).decode
 _WRAPPER_START = map_head(2) + encode(TYPE_KEY)
 _OPTIONAL = (b"",)

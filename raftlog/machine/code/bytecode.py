@@ -38,7 +38,7 @@ def definitions_in(module: CodeType) -> str:
 
 def imports_in(module: CodeType, package: str) -> Iterator[str]:
     """Yield the absolute names that a module may import, also inside functions."""
-    for code in _nested(module):
+    for code in with_nested(module):
         steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
         for level, names, step in zip(steps, steps[1:], steps[2:], strict=False):
             if step.opname == "IMPORT_NAME":
@@ -50,7 +50,10 @@ def imports_in(module: CodeType, package: str) -> Iterator[str]:
 def words_in(module: CodeType) -> list[str]:
     """Return the global names, the attributes and the strings in a module."""
     return [
-        word for code in _nested(module) for word in (*code.co_names, *code.co_consts) if type(word) is str
+        word
+        for code in with_nested(module)
+        for word in (*code.co_names, *code.co_consts)
+        if type(word) is str
     ]
 
 
@@ -89,11 +92,12 @@ def order_sets_of_libraries() -> None:
     loader.source_to_code, loader.get_code = as_if_cached(loader.source_to_code), ordered(loader.get_code)
 
 
-def _nested(code: CodeType) -> Iterator[CodeType]:
+def with_nested(code: CodeType) -> Iterator[CodeType]:
+    """Yield a code object and, depth first, those of all functions and classes within it."""
     yield code
     for each in code.co_consts:
         if isinstance(each, CodeType):
-            yield from _nested(each)
+            yield from with_nested(each)
 
 
 def _converted(constant: Any, file: str) -> Any:

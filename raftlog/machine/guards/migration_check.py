@@ -1,12 +1,12 @@
 """Fails a migration that forgets a value, or leaves an attribute with an initial value that varies."""
 
 import dis
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from itertools import pairwise
-from types import CodeType
 from typing import NamedTuple
 
 from raftlog.core.versions import NAMES_DROPS
+from raftlog.machine.code.bytecode import with_nested
 from raftlog.machine.state_kinds import discard_machine, unwrapped_machine
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.stored_values.initial_values import find_varying_attribute
@@ -123,7 +123,7 @@ def _names_in_migrate(cls: type[StateMachine]) -> _Names:
             if (code := getattr(vars(base).get(method), "__code__", None)) is None or not code.co_argcount:
                 continue
             parameters = [code.co_varnames[at] for at in positions if at < code.co_argcount]
-            for part in _with_nested(code):
+            for part in with_nested(code):
                 names.mentioned.update(part.co_names, part.co_consts)
                 steps = [step for step in dis.get_instructions(part) if step.opname not in _NO_OPS]
                 for after, (load, step) in enumerate(pairwise(steps), 2):
@@ -163,10 +163,3 @@ def _plain_arguments(steps: Iterable[dis.Instruction]) -> list[str | None]:
         else:
             break
     return []
-
-
-def _with_nested(code: CodeType) -> Iterator[CodeType]:
-    yield code
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _with_nested(constant)

@@ -8,12 +8,12 @@ import _interpreters
 import ast
 import builtins
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import cache, partial
-from types import CodeType, FunctionType, ModuleType
+from types import FunctionType, ModuleType
 from typing import Any, Final, NoReturn
 
-from raftlog.machine.code.bytecode import with_ordered_sets
+from raftlog.machine.code.bytecode import with_nested, with_ordered_sets
 from raftlog.machine.sandbox.scope import active
 from raftlog.machine.values.ordered_sets import OrderedFrozenSet, OrderedSet, in_order
 from raftlog.util.redirect import find_referrers, override, redirect
@@ -106,7 +106,7 @@ def order_unpacking(module: ModuleType, source: str) -> None:
         star.value = ast.copy_location(ast.Call(ast.Name(_ITERATE, ast.Load()), [star.value], []), star)
     after = with_ordered_sets(compile(ast.fix_missing_locations(tree), file, "exec", dont_inherit=True))
     # A function whose code is not that of the source, because the file has changed, stays as it is.
-    replacements = dict(zip(_with_nested(before), _with_nested(after), strict=True))
+    replacements = dict(zip(with_nested(before), with_nested(after), strict=True))
     vars(builtins)[_ITERATE] = _iterate
     for function in find_referrers(vars(module)):
         if type(function) is FunctionType and function.__globals__ is vars(module):
@@ -115,10 +115,3 @@ def order_unpacking(module: ModuleType, source: str) -> None:
 
 def _iterate(members: Any) -> Any:
     return iter(members) if _is_due((members,)) else members
-
-
-def _with_nested(code: CodeType) -> Iterator[CodeType]:
-    yield code
-    for constant in code.co_consts:
-        if isinstance(constant, CodeType):
-            yield from _with_nested(constant)

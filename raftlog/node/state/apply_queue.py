@@ -560,7 +560,6 @@ class ApplyQueue:
         self._on_event(
             f"query {method} is stuck: its caller gets a fault, and its thread is abandoned", ERROR
         )
-        # Commands may go on while a stuck query still uses the state, unless that state is in files.
         if not traits_of(type(self.applier.machine)).fits_in_memory and self._awaited is None:
             # The query still holds the database connection or an open file, so commands must not use them.
             self._schedule_rebuild("an abandoned query still uses its files")

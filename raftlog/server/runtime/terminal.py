@@ -20,6 +20,7 @@ from types import FrameType
 from typing import IO, NamedTuple
 
 from raftlog.machine.code.sources import BUNDLED, INSTALLED
+from raftlog.machine.sandbox.scope import package_of
 from raftlog.util.files.private_files import private_opener
 from raftlog.util.first_run import (
     DEBUGGER_VARIABLE,
@@ -196,7 +197,7 @@ class _Debugger(pdb.Pdb):
         """The top-level packages with a breakpoint. These are the user's code, even if they are installed."""
 
     def stop_at(self, frame: FrameType) -> None:
-        self._packages.add(_package_of(frame))
+        self._packages.add(package_of(frame))
         self.set_trace(frame)
 
     def stop_here(self, frame: FrameType) -> bool:
@@ -207,7 +208,7 @@ class _Debugger(pdb.Pdb):
         if self._has_ended or not super().stop_here(frame):
             return False
         for caller, _ in traceback.walk_stack(frame):
-            if (package := _package_of(caller)) == "raftlog":
+            if (package := package_of(caller)) == "raftlog":
                 break
             is_library = package in BUNDLED or caller.f_code.co_filename.startswith(("<", *INSTALLED))
             if package in self._packages or not is_library:
@@ -247,7 +248,3 @@ class _Debugger(pdb.Pdb):
             super().cmdloop(intro)
         except OSError:  # the terminal is gone
             self.end()
-
-
-def _package_of(frame: FrameType) -> str:
-    return str(frame.f_globals.get("__name__")).partition(".")[0]

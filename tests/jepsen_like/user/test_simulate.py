@@ -20,7 +20,6 @@ from tests.jepsen_like.user import machines as m
 from tests.raftlog.checks.bypassing_machines import BYPASSING, Untidy
 
 Workload = Callable[[SimulatedClient, Random], Awaitable[object]]
-SECOND = 1_000_000
 
 
 def repeat(method: Any, *arguments: Any) -> Workload:

@@ -136,19 +136,20 @@ def test_an_abandoned_query_does_not_disturb_later_calls():
     assert copy.copy(machine).count == 2
 
 
+class Careless(WithTable):
+    @query
+    def find(self) -> int:
+        try:
+            return self.names["0"]
+        except BaseException:  # noqa: BLE001
+            return -1
+
+    @command
+    def use(self) -> int:
+        return self.find()
+
+
 def test_damage_is_no_result_even_if_the_class_catches_everything():
-    class Careless(WithTable):
-        @query
-        def find(self) -> int:
-            try:
-                return self.names["0"]
-            except BaseException:  # noqa: BLE001
-                return -1
-
-        @command
-        def use(self) -> int:
-            return self.find()
-
     machine = Careless()
     machine.names = dict.fromkeys(map(str, range(200)), 1)
     machine = copy.copy(machine)
@@ -159,18 +160,6 @@ def test_damage_is_no_result_even_if_the_class_catches_everything():
 
 
 def test_a_shortage_fails_only_the_query_and_a_command_waits(monkeypatch):
-    class Careless(WithTable):
-        @query
-        def find(self) -> int:
-            try:
-                return self.names["0"]
-            except BaseException:  # noqa: BLE001
-                return -1
-
-        @command
-        def use(self) -> int:
-            return self.find()
-
     def read(*arguments, real=RecordFile.read):
         if failures:
             raise failures.pop()
