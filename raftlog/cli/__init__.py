@@ -1,14 +1,13 @@
 """The `raftlog` command-line tool.
 
 - `app`: the top-level command group and error output. `commands/`: one module per subcommand. `plugins`:
-  subcommands from other packages.
+  subcommands from add-ons and other packages.
 - `invocation`: the flags that all commands share. `parameters`: click parameter types. `exit_codes`: exit codes and
   `CommandFailed`. `settings`: flags in TOML files. `template/`: the files that `raftlog new` writes.
 - `output`, `terminal`, `waits`: text, JSON, tables, progress bars, and what a command is waiting for.
 - `machines`, `machine_choice`: importing state machine classes, and selecting one of a cluster's state machines.
 - `node_output`, `reload`: what `raftlog cluster` shows of the user's code, and its `--reload`.
   `forked_nodes`: its quick start. `early_restart`: the hash seed of a node.
-- `archive_options`, `past_queries`, `history_format`: support for the commands that read an archive.
 - `local_nodes`, `stopped_node`: access to the nodes of `raftlog cluster` and to a stopped node's data directory.
 - `reference`: the help texts and docstrings that `raftlog docs` searches.
 - `demo`: the failover demo. `failpoints`: fault injection for tests.

@@ -5,15 +5,16 @@ earlier code. Once a majority of the voters has the same new code, the leader ap
 standbys *cross*: each stores the old code's snapshot at the mark, and restores it with its own class. One of them then
 begins a term with the switch. An attempt that fails leaves no switch in the log, and the old code goes on.
 
-- `deployer`: a replica's side of all this, and its messages to the leader. Start here.
-- `standby`: follows the log with the earlier code, rehearses, and crosses.
+- `extension`: the add-on's hooks. Start here, or at DESIGN.md.
+- `deployer`, `standby`: a replica's side of a deployment.
 - `switching`: the leader decides when to switch, and conducts the crossing.
 - `candidates`: which code comes next, and in which parts the hosts may differ.
 - `evidence`: whose replay may cross when no node runs the code in force.
 - `migration_retry`: when the leader retries a migration that a pending timer has failed.
-- `takeover_check`, `restore_check`: the node's class loses nothing of a state, in a crossing or after a restore.
-
-`raftlog.deploy.codes` is the port through which a node identifies its classes, and reaches earlier code.
+- `taking_over`, `takeover_check`, `restore_check`: the node's class loses nothing of a state that it takes over.
+- `comparing`, `upgrade_check`, `checks`: compare a changed class with its predecessor.
+- `codes`, `old_code`: the port through which a node identifies its classes and reaches earlier code, and its adapter.
+- `code_protection`: changes that escape a deployment.
 """
 
 from raftlog.util.lazy_import import exported_names as _exported_names

@@ -5,29 +5,23 @@ entry. The resulting `Ready` goes to the transport and to `LogWriter`, which syn
 entry is committed, `ApplyQueue` applies it, and `ProposalQueue` delivers each result to its caller.
 
 - `node`, `replica`: what a process has once, and what it has once per group. Start here.
+- `setup`, `extension`: the arguments of a node, and the hooks of add-ons.
 - `state/`: the owner of a replica's state, and what each standing of that state allows.
 - `client_requests`, `drain`: the way of a request to its replica, and the end of requests before a stop.
-- `deploying/`, `codes`, `code_protection`: changing a group's code, and changes that escape a deployment.
 - `scheduler`, `context`: which replica runs next, and the services that replicas share.
 - `peers`, `coalesced_heartbeats`: connections to other nodes, and incoming frames.
-- `log_writer`, `disk_health`, `table_space`: writing the log, monitoring the disk, and keeping tables from filling it.
-- `replica_health`, `readiness`: whether a replica runs and has caught up, and whether the node carries its share.
-- `node_health`: whether the node serves.
-- `conditions`, `report`, `skipped_checks`: what components report to operators, and the checks that could not run.
+- `log_writer`, `disk_health`: writing the log, and monitoring the disk.
+- `replica_health`, `health/`: whether a replica has caught up, and whether the node serves and is ready.
+- `reporting/`: conditions, rejections, metrics and log lines.
 - `hash_seeds`: the hash seed of the cluster, and that of this process.
 - `group_manager`: opening and closing groups.
-- `calls/`, `rejection_types`: pending commands and reads, and the reasons to reject them.
-- `applying/`, `state_comparison`: running the state machine, and comparing its state with other replicas.
-- `results/`, `digest_budget`: comparing a replay with recorded results.
-- `watch_memory`: the memory that all watched queries and event streams share.
+- `calls/`: pending commands and reads.
+- `applying/`, `results/`: running the state machine, and comparing a replay with recorded results.
 - `snapshots/`, `replay/`: taking and fetching snapshots.
 - `membership/`: leadership transfer, and this node's joining and removal.
 - `membership_sync`: keeps the members of every other group equal to those of group 0.
-- `placement/`: decides which nodes store a placed group, and moves its replicas.
-- `splitting/`, `misplaced_keys`: split shards while they serve, and find keys in the wrong shard.
 - `remote_view`: a replica's status and events, for nodes that lack the replica.
-- `offload`, `fork`, `gc_tuning`: keeping slow work off the event loop.
-- `limits`, `metrics`, `core_logging`: memory limits, counters and log lines.
+- `background/`, `gc_tuning`, `limits`: keeping slow work off the event loop, and memory bounded.
 """
 
 from raftlog.node.limits import NodeLimits as NodeLimits

@@ -3,9 +3,7 @@
 Today's code enters this package by guarded calls. A lazy import must be resolved before commands run, because an import
 can fail on one replica only. This file must import nothing.
 
-`levels` is the table of the released feature levels.
-
-State machines in Python:
+`levels` is the table of the released feature levels. `raftlog.sql.past` has the rules of SQL.
 
 - `mistyped_fields`, `state_search`: at level 11, undo a partial update that leaves a mistyped value in the state.
 - `stray_values`: mistyped values that a command has spread to other places.
@@ -18,11 +16,4 @@ State machines in Python:
 - `former_code`: the identity by which the logs of release 0.5.0 name a class.
 - `contested_names`: keeps stored classes loadable whose bases collide with a ready-made base.
 - `stored_imports`: resolves the former module paths and names that stored sources import.
-
-SQL:
-
-- `copy_tracker`: tells the drop of a rebuild from a plain drop, at levels 9 to 11. `table_copies` and
-  `legacy_table_copies` have its rules.
-- `drop_losses`: warns of the rows that the actions of a drop have removed.
-- `legacy_classifier`: classifies statements without SQLite's tokens. Migrations use these rules at every level.
 """

@@ -1,4 +1,9 @@
-"""The add-on for backups, archives and point-in-time recovery."""
+"""The add-on for backups, archives and point-in-time recovery.
+
+- `extension`, `admin_methods`: the add-on's part in a node. Start here, or at DESIGN.md.
+- `archive_service`, `archive_registry`: serve archivers, and record their progress.
+- `past_reader`: answers the console's queries about a past moment.
+"""
 
 from raftlog.util.lazy_import import exported_names as _exported_names
 lazy from raftlog.recovery.backup.offline_node import OfflineNode as OfflineNode

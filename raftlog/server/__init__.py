@@ -2,19 +2,16 @@
 
 Start reading at `server`, which wires the other modules together.
 
-- Lifecycle: `options`, `context`, `data_directory`, `enrollment`, `node_runner`, `startup_progress`, `readdress`,
-  `restart_turn`.
-- The host: `ports` and `listener`, which simulations replace, `memory_watch` and `disk_watch`.
-- Users' classes: `machine_loader` imports them, and `upgrade_check` compares a changed class with its predecessor.
-- Shards: `declared_layouts` checks the configured numbers, and `splitting` has the dry runs and trials of splits.
-- Ports: `grpc`, `http` (opened by `http_listener`, assembled in `http_app`), `console` and `front_end`. All of them
-  share `access`, `certificate_renewal`, `connection_limit` and `internal_errors`.
-- Request handling: `services` for clients, `admin_service`, `status` and `conditions` for operators,
-  `archive_service` and `archive_registry` for archivers.
-- `catalogue` describes every metric, alert and condition, for the manual.
-- Work on the leader: `leadership`, and the `handlers` of events.
-- `raftlog serve`: `process` adds signal handling, and `logging_setup` writes the log to standard error. `terminal`
-  connects prints and breakpoints to a developer.
+- `options`, `layouts`, `context`, `data_directory`, `enrollment`, `node_runner`, `startup`: the lifecycle.
+- `extension`: the hooks of add-ons.
+- `ports`, `listener`: the host, which simulations replace.
+- `machine_loader`: imports users' classes.
+- `grpc`, `http`, `console`, `front_end`: the ports, which share `access`. `http_listener` opens the HTTP port, and
+  `http_app` assembles its routes.
+- `services`, `admin_service`: the requests of clients, and those of operators.
+- `monitoring`: the status, conditions, and the catalogue of metrics and alerts for the manual.
+- `leadership`, `handlers`: work on the leader.
+- `process`, `runtime`: the signals, log, terminal and limits of `raftlog serve`.
 """
 
 from raftlog.util.lazy_import import exported_names as _exported_names

@@ -1,4 +1,9 @@
-"""The add-on that places groups on some of the nodes, and splits shards."""
+"""The add-on that places groups on some of the nodes, and splits shards.
+
+- `extension`, `admin_methods`: the add-on's part in a node. Start here, or at DESIGN.md.
+- `call_samples`: remembers how clients use a replica, for the dry run and the trial of a split.
+- `declared_layouts`: compares the configured shards and replicas with the cluster's.
+"""
 
 from raftlog.util.lazy_import import exported_names as _exported_names
 lazy from raftlog.shards.checks.division import DivisionReport as DivisionReport

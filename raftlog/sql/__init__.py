@@ -1,22 +1,17 @@
 """`SqlMachine`: state machines whose state is an SQLite database.
 
-- `machine`: the `SqlMachine` base class. Start here.
+- `machine`: the `SqlMachine` base class. Start here, or at DESIGN.md.
 - `database`: `Database`, which methods use as `self.db`. Its parts are `transactions` (commands and queries),
-  `trials` (dry runs), `statements` (single statements), `foreign_keys`, `schema` and `connection`, whose `activity`
-  says what is running.
+  `trials` (dry runs), `statements` (single statements), `schema` and `connection`. `activity` says what is running.
+- `database_file`: the scratch files of SQLite, their read views and their snapshot streams.
 - `row_ids`: rejects the largest rowid. `slow_statements`: statistics for operators.
 - `authorizer`: rejects nondeterministic statements and limits their steps.
 - `command_limits`: the limits on steps and growth. `deferred_keys`: predicts whether a dry run could commit.
-- `deterministic_functions`, `orm_functions`, `program_functions`, `datetime_functions`, `regexp`: SQL functions that
-  return the same value on all replicas. `user_functions`: the functions that a class adds.
+- `functions`, `references`, `text`: deterministic SQL functions, foreign keys, and the analysis of statements.
 - `query_watch`: stops a query whose caller has left, or whose temporary files grow too large.
 - `disk_space`: decides whether the changes of a dry run would fit on the disk.
 - `recent_commits`: the transactions that were applied last.
-- `replacements`: finds the tables that a drop and a rename replace. `table_drops` keeps the rows that refer to them,
-  by means of `hidden_keys`, and `broken_references` checks those rows.
-- `replacing_writes`: keeps `or replace` from running actions and triggers. `write_effects` finds what it can reach.
-- `tokenizer`, `classifier`: split SQL text and classify statements.
-- `scripts`: splits scripts into commands. `sql_text`: rewrites statements and expressions.
+- `checks`, `past`: the part of SQL in `check_machine`, and the rules of earlier releases.
 - `errors`: the exceptions of this package. `requirements`: rejects an SQLite library that is too old.
 """
 

@@ -1,8 +1,7 @@
 """A key-value store: ordered text keys, versioned byte values, transactions, TTLs, leases, past versions and a quota.
 
 - The class and its interface: `store`, `values`, `events`, `arguments`, `readable`.
-- Parts of the class: `index`, `paging`, `operations`, `history`, `past`, `snapshot`, `sharding`, `version_ranges`,
-  `roles`.
+- Parts of the class: `state`, `sharding`, `version_ranges`, `roles`.
 - For clients: `watch` and `live_copy`, which build on `follower`.
 - Front ends: `http`, `console` and `cli`, which share `moments`.
 """

@@ -2,7 +2,7 @@
 
 On the nodes:
 - `machine`: the state machine; `values` and `errors` have its data types.
-- `transaction_steps`, `open_transactions`, `write_lock`: interactive transactions.
+- `transactions`: interactive transactions.
 - `write_check`: recognizes the writes that may need large temporary files.
 - `cdc`, `change_recorder`, `write_graph`, `subscribers`: change data capture.
 - `link_commands`, `links`: links between tables and topics.

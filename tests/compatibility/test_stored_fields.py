@@ -63,7 +63,7 @@ def stored_fields() -> list[str]:
 def test_the_stored_fields_are_those_of_the_list() -> None:
     assert stored_fields() == (ROOT / "tests/compatibility/stored_fields.txt").read_text().splitlines(), (
         "if an earlier release cannot read the changed file, give it a new format version from a new feature level "
-        "on (ARCHITECTURE.md); then update stored_fields.txt"
+        "on (docs/contributing/formats.md); then update stored_fields.txt"
     )
 
 

@@ -1,4 +1,4 @@
-"""Every format has a version, is listed in ARCHITECTURE.md, and refuses data of other versions."""
+"""Every format has a version, is listed in formats.md, and refuses data of other versions."""
 
 import asyncio
 import io
@@ -65,10 +65,9 @@ VERSIONS = {
 
 
 def table() -> dict[str, str]:
-    """Version by module, as ARCHITECTURE.md has it."""
-    page = (
-        (ROOT / "ARCHITECTURE.md").read_text().partition("## Formats and versions")[2].partition("\n## ")[0]
-    )
+    """Version by module, as formats.md has it."""
+    text = (ROOT / "docs/contributing/formats.md").read_text()
+    page = text.partition("## Formats and versions")[2].partition("\n## ")[0]
     rows = re.findall(r"^\| (.+?) \| (.+?) \| (.+?) \|$", page, re.MULTILINE)
     return {path: version for _, version, where in rows for path in re.findall(r"`([\w/.]+\.\w+)`", where)}
 
@@ -76,7 +75,7 @@ def table() -> dict[str, str]:
 def test_the_table_of_formats_is_what_the_code_says() -> None:
     rows = table()
     for path in rows:
-        assert (ROOT / path).exists(), f"ARCHITECTURE.md names {path}"
+        assert (ROOT / path).exists(), f"formats.md names {path}"
     assert {path: rows.get(path) for path in VERSIONS} == {path: str(v) for path, v in VERSIONS.items()}
 
 
@@ -92,7 +91,7 @@ def test_every_module_with_a_format_is_in_the_table() -> None:
         "raftlog/transport/peer/handshake.py",
         "raftlog/transport/client/frames.py",
     }  # listed by their .proto files
-    assert found - wire <= set(table()), "give it a row in ARCHITECTURE.md, a fixture and a refusal here"
+    assert found - wire <= set(table()), "give it a row in formats.md, a fixture and a refusal here"
 
 
 def sector(content: bytes) -> bytes:

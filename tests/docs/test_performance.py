@@ -1,4 +1,4 @@
-"""The limits in docs/performance.md and the buffers in ARCHITECTURE.md equal the defaults in the code."""
+"""The limits in docs/performance.md and the buffers in docs/contributing/formats.md equal the defaults in the code."""
 
 import re
 
@@ -39,7 +39,7 @@ def test_the_documented_limits_equal_those_of_the_code() -> None:
         "unwritten events": (node.events,),
         "log segment": (SEGMENT_SIZE,),
     }
-    page = find_page("performance").read("limits") + find_page("architecture").read("buffers")
+    page = find_page("performance").read("limits") + find_page("formats").read("buffers")
     table = dict(re.findall(r"^\| ([^|]+?) \| ([^|]+?) \|", page, re.MULTILINE))
     for what, sizes in rows.items():
         stated = {int(number) << {"KiB": 10, "MiB": 20}[unit] for number, unit in _SIZE.findall(table[what])}

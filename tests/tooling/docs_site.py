@@ -31,6 +31,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PLACE = ROOT / "build" / "docs"
 SOURCE, SITE = PLACE / "source", PLACE / "site"
 REFERENCE = "docs/reference.md"
+NOTES = "raftlog/*/DESIGN.md"
 STYLE = ".md-grid { max-width: 76rem } .md-typeset td code { word-break: normal }"
 DOCSTRINGS = {
     "docstring_style": "google",
@@ -73,7 +74,7 @@ def copy_pages() -> None:
     shutil.copytree(ROOT / "docs", SOURCE / "docs")
     (SOURCE / "wide.css").write_text(STYLE)
     examples = ROOT / "examples"
-    for file in (*ROOT.glob("*.md"), *examples.glob("*.md"), *examples.glob("*/*.*")):
+    for file in (*ROOT.glob("*.md"), *ROOT.glob(NOTES), *examples.glob("*.md"), *examples.glob("*/*.*")):
         if file.is_file() and not file.name.startswith("."):
             copy = SOURCE / file.relative_to(ROOT)
             copy.parent.mkdir(parents=True, exist_ok=True)
@@ -144,6 +145,8 @@ def navigation(reference: list[Any]) -> list[Any]:
     }
     examples = [page.relative_to(SOURCE).as_posix() for page in sorted(SOURCE.glob("examples/**/*.md"))]
     tabs["Guides"] = ["docs/index.md", *tabs["Guides"], {"Examples": examples}]
+    notes = [{note.parent.name: note.relative_to(ROOT).as_posix()} for note in sorted(ROOT.glob(NOTES))]
+    tabs["Contributors' guide"].append({"Design notes": notes})
     return [{"Home": "README.md"}, *({title: listed} for title, listed in tabs.items())]
 
 

@@ -1,1 +1,5 @@
-"""What operators read of a cluster: status, warnings and figures, derived from the status replies of its nodes."""
+"""What operators read of a cluster: status, warnings and figures, derived from the status replies of its nodes.
+
+- `figures`: how rows of figures are declared and shown.
+- `redundancy`: how many replicas of each group run and have caught up, and which nodes may stop.
+"""

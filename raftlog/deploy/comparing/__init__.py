@@ -4,16 +4,11 @@
 
 - `comparison`: finds the first command that behaves differently. Start here.
 - `replay`: runs the commands through one version.
-- `flatten`, `diff`: turn results and states into named leaves, and compare those.
+- `diff`: compares the named leaves of results and states.
 - `schema`, `report`: describe what a class declares, and explain a difference to its author.
 - `moved_keys`: finds a call that the new version of a sharded class sends to another shard.
 - `process_comparison`: the comparison for a starting node, with each version in its own process.
 - `code_era`: finds the snapshots and commands of the previous class.
 - `recorded_results`: checks that the old class still gives the acknowledged results.
-- `source_store`, `recorded_commands`: load the previous class and the commands from the data directory.
-
-Earlier code also runs for real, in a standby and wherever a state is rebuilt outside a node.
-
-- `helper`: the process that runs stored sources.
-- `log_replay`, `stepping`: the replay of archives and salvage, which gives each entry to its own code.
+- `recorded_commands`: loads the commands from the data directory.
 """

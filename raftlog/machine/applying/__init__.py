@@ -6,12 +6,8 @@
 - `code_gate`: follows deployments and marks, and refuses the entries of other code.
 - `entry_clock`, `migrations`, `sealing`: what an entry does to the time, the versions and the seal.
 - `faults`: decides whether an exception becomes a result or stops the replica.
-- `isolation`: gives the user's code the same interpreter settings on every thread.
-- `partial_updates`, `state_classes`: convert what `model_copy`, `replace` and `setattr` put into the state's objects.
-- `plain_calls`: makes a direct call on a plain instance, as in a unit test, a transaction.
 - `class_versions`: which version of the user's class runs.
 - `group_state`, `snapshot_check`: write and restore a snapshot, and verify a new one.
 - `live_rows`: rewrites a snapshot without the files of its tables, for backups and archives.
 - `state_parts`, `state_digests`: hash the state, so that replicas can compare it.
-- `class_check`: rejects a class whose state a restart would lose, and warns of other mistakes.
 """

@@ -17,8 +17,7 @@ feature levels 10 and 11.
 - `key_index`: finds the watched queries that have read a changed key.
 - `paging`: the built-in query behind the pages of rows in the console and in `raftlog tables`.
 - `comparison`: finds the rows that a long call has not changed.
-- `key_codec`, `value_codec`, `limits`: the encodings of keys and values, and their max sizes.
-- `rows`, `record_index`, `record_file`: a table's encoded rows, where their records are, and the files that hold those.
-- `table_stream`, `index_base`: the chunks of a snapshot with tables, and the part of an index that snapshots share.
-- `derived_rows`: a converted or divided table, which is built ahead of time and then kept up to date.
+- `value_codec`, `limits`: the encoding of values, and the max sizes of keys and values.
+- `records`: a table's encoded rows, and the files that hold them.
+- `table_stream`: the chunks of a snapshot with tables.
 """

@@ -5,7 +5,6 @@
 - `marks`: `ByKey` and `Copied`, which say how a split divides an attribute.
 - `plain_data`: captures dicts and lists cheaply, and encodes them in chunks.
 - `stream_format`: the framing and checksum of a snapshot stream.
-- `database_file`: the scratch files of SQLite, their read views and their snapshot streams.
 - `shared_file`: immutable files that snapshots refer to instead of copying them.
 - `scratch_space`: files that wait in memory for disk space, and a reserve of space for snapshots.
 """

@@ -12,4 +12,5 @@
 - `write_digest`: hashes what each commit has changed, so that replicas can be compared.
 - `value_tree`: walks and copies values by their classes.
 - `new_values`, `object_image`, `tripwires`: let a savepoint restore the new values, which log no writes yet.
+- `rollback`: whether a command with a fault has changed nothing.
 """

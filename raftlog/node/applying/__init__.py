@@ -6,4 +6,5 @@
 - `quota`: warns before the state reaches its quota.
 - `table_watch`: the failures and sizes of a state's tables.
 - `rounds`: how often deployments and splits repeat their work on a state ahead of a pause.
+- `watch_memory`: the memory that all watched queries and event streams share.
 """

@@ -13,5 +13,4 @@
 - `watch_budget`: the share of time that watched queries get.
 - `error_replies`: builds the replies to rejected requests.
 - `blocked_machine`: what happens while a slow call blocks the state machine.
-- `call_samples`: remembers how clients use the replica, for the dry run and the trial of a split.
 """

@@ -1,6 +1,7 @@
 """Compares a replay with what applying has produced before.
 
 - `expected_results`: compares a replay with the records, and describes the first difference.
+- `digest_budget`: the share of time that digests of the state get.
 """
 
 REPLAY_DIFFERS_TEXT = "replay differs from what was acknowledged"

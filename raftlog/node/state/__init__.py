@@ -8,4 +8,6 @@
 - `replay_check`, `state_recorder`: record results and digests, and halt a replay that differs.
 - `marks`: puts digests into the log, and verifies a replay against them.
 - `level_gate`: keeps the data of an old release from being served until its feature level has risen.
+- `state_comparison`: compares the whole state with those of other replicas.
+- `table_space`: keeps tables from filling the disk.
 """

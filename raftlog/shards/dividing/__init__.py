@@ -2,4 +2,5 @@
 
 - `children`: builds the first snapshots of the children.
 - `workspace`: holds the copies and snapshots that a division needs, in memory or in files.
+- `lineage`: replays a log across splits.
 """

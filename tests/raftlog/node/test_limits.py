@@ -15,7 +15,7 @@ def test_total_memory_limit_of_three_nodes() -> None:
     group = NodeLimits().total(Settings(), peers=peers)
     wire = peers * sum(transport.queue_bytes(lane) for lane in Lane)
     clients = 4 * (service.inflight_bytes + 2 * service.frame_bytes)
-    assert group <= 128 * MEBI, "the sum of the limits in ARCHITECTURE.md"
+    assert group <= 128 * MEBI, "the sum of the limits in docs/contributing/formats.md"
     assert wire <= 48 * MEBI
     assert clients <= 4 * 32 * MEBI
 
