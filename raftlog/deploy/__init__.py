@@ -6,7 +6,8 @@ standbys *cross*: each stores the old code's snapshot at the mark, and restores 
 begins a term with the switch. An attempt that fails leaves no switch in the log, and the old code goes on.
 
 - `extension`: the add-on's hooks. Start here, or at DESIGN.md.
-- `deployer`, `standby`: a replica's side of a deployment.
+- `deployer`, `code_exchange`: a replica's side of a deployment, and its reports and notices.
+- `standby`, `helper_replay`, `rehearsal_schedule`: follow the log with the earlier code, rehearse, and cross.
 - `switching`: the leader decides when to switch, and conducts the crossing.
 - `candidates`: which code comes next, and in which parts the hosts may differ.
 - `evidence`: whose replay may cross when no node runs the code in force.
