@@ -50,6 +50,7 @@ class Row:
 
 class Rows(Machine):
     rows: Annotated[{container}[str, Row], ByKey]
+{indexes}
 
     def __init__(self) -> None:
         self.rows = {{}}
@@ -97,13 +98,15 @@ class Store(Subject):
     ) -> None:
         self.fields = ""
         """Further fields of a row, from the next change of the code on."""
+        self.indexes = ""
+        """The lines that declare indexes, from the next change of the code on."""
         self.note = "note: str"
         """The declaration of a field that no method names."""
         super().__init__(
             directory,
             checkout,
             lambda limit: _MODULE.format(
-                container=container, note=self.note, fields=self.fields, limit=limit
+                container=container, note=self.note, fields=self.fields, indexes=self.indexes, limit=limit
             ),
             count,
         )

@@ -6,7 +6,8 @@ The public API, by task:
   `BatchError` (`raftlog docs client`).
 - Write a state machine: `Machine`, `SqlMachine`, `command`, `query`, `Context`, `MachineError` (`raftlog docs
   state-machines`).
-- Keep a state larger than memory: `Table`, `TableLimitExceeded` (`raftlog docs tables`).
+- Keep a state larger than memory: `Table`, `TableLimitExceeded`. Find its rows by their fields: `Index`,
+  `UniqueViolation` (`raftlog docs tables`).
 - Give a state machine its own files: `KeepsFiles`, `SharesFiles`. Keep ids when a command is undone: `KeepsIds`,
   `Undo`.
 - Say how a split divides the state: `ByKey`, `Copied`, `Owns`, `NotDivisible` (`raftlog docs splitting`).
@@ -37,7 +38,6 @@ from raftlog.util.version import __version__ as __version__
 # A module is imported when one of its names is used: `raftlog --help` needs none, and a class only a few.
 lazy from raftlog.admin.local_cluster import LocalCluster as LocalCluster
 lazy from raftlog.archive import Archive as Archive
-lazy from raftlog.checks.detectors.timeout import IncompleteCheckWarning as IncompleteCheckWarning
 lazy from raftlog.checks.determinism import CheckFailed as CheckFailed
 lazy from raftlog.checks.determinism import check_machine as check_machine
 lazy from raftlog.cli.invocation import Invocation as Invocation
@@ -57,6 +57,8 @@ lazy from raftlog.client import disconnected as disconnected
 lazy from raftlog.client.health import Health as Health
 lazy from raftlog.client.query_watch import QueryWatch as QueryWatch
 lazy from raftlog.deploy.checks.upgrade import check_upgrade as check_upgrade
+lazy from raftlog.machine.atomic.index import Index as Index
+lazy from raftlog.machine.atomic.indexes.violation import UniqueViolation as UniqueViolation
 lazy from raftlog.machine.atomic.limits import TableLimitExceeded as TableLimitExceeded
 lazy from raftlog.machine.atomic.table import Table as Table
 lazy from raftlog.machine.call_errors import AnswerGone as AnswerGone
@@ -76,7 +78,6 @@ lazy from raftlog.machine.calls import encode_call as encode_call
 lazy from raftlog.machine.errors import MachineError as MachineError
 lazy from raftlog.machine.event import NOW as NOW
 lazy from raftlog.machine.event import Event as Event
-lazy from raftlog.machine.event import Now as Now
 lazy from raftlog.machine.event import Position as Position
 lazy from raftlog.machine.handler import Delivery as Delivery
 lazy from raftlog.machine.handler import handler as handler

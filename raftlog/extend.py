@@ -12,18 +12,22 @@
 - Make a written file durable: `sync_file`.
 - Take and print durations and sizes: `Duration`, `to_seconds`, `format_duration`, `format_size`, and the flag types
   `Seconds` and `RetentionLimit`.
+- Annotate a parameter that takes `NOW`: `Now`. Filter the warning of a check that stops early:
+  `IncompleteCheckWarning`.
 - Define exceptions that can be pickled: `Portable`.
 - Run background work in another process: `Worker`, `ParentProcess`.
 """
 
 from raftlog.util.lazy_import import exported_names as _exported_names
 lazy from raftlog.admin.reports.record_groups import RecordGroupStatus as RecordGroupStatus
+lazy from raftlog.checks.detectors.timeout import IncompleteCheckWarning as IncompleteCheckWarning
 lazy from raftlog.cli.parameters import RetentionLimit as RetentionLimit
 lazy from raftlog.cli.parameters import Seconds as Seconds
 lazy from raftlog.client import BlockingCalls as BlockingCalls
 lazy from raftlog.machine.call_errors import OutOfOrder as OutOfOrder
 lazy from raftlog.machine.calls import decode_result as decode_result
 lazy from raftlog.machine.event import EmittedTooMuch as EmittedTooMuch
+lazy from raftlog.machine.event import Now as Now
 lazy from raftlog.machine.event import parse_start as parse_start
 lazy from raftlog.machine.local_failure import LocalFailure as LocalFailure
 lazy from raftlog.machine.optional.leader_view import LeaderView as LeaderView

@@ -83,7 +83,7 @@ def simulate(
 
     - A command that does not end, such as a loop in C, is stopped after 1 to 10 s of CPU time and fails the run.
       If generated arguments may be the cause, the call is skipped with an `IncompleteCheckWarning` instead. Run
-      `pytest -W error::raftlog.IncompleteCheckWarning` to make that warning a failure.
+      `pytest -W error::raftlog.extend.IncompleteCheckWarning` to make that warning a failure.
     - Shrinking a failure stops after 10 s, and the message then says so.
 
     `print`, `logging` and `breakpoint()` act once for each command, not on every node. Only the output of the first

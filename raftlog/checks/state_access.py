@@ -17,6 +17,7 @@ _TRACKING: Final = "raftlog.machine.tracking."
 _CODECS: Final = (
     f"{_ATOMIC}transaction",
     f"{_ATOMIC}value_codec",
+    f"{_ATOMIC}indexes.upkeep",
     f"{_TRACKING}commit",
     f"{_TRACKING}trackers",
     f"{_TRACKING}record_trackers",

@@ -6,6 +6,7 @@ uses an instance through `access_to`. The kinds overlap: an atomic class has att
 
 from collections.abc import Callable, Collection, Generator, Hashable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import lru_cache
 from pathlib import Path
@@ -21,6 +22,12 @@ from raftlog.machine.values.renames import StoredKeys
 from raftlog.machine.values.serialization import USER_ERRORS, MachineRefused
 
 T = TypeVar("T")
+allows_duplicates = ContextVar("allows duplicates", default=False)
+"""Whether the instances of the `Applier`s that are created now leave their unique indexes unchecked.
+
+Only for comparing two classes on old or made-up states. Their duplicates say nothing about the group's present rows,
+which the takeover checks.
+"""
 
 
 class StateTraits:
@@ -44,7 +51,7 @@ class StateTraits:
         """Whether a takeover converts only what has changed since an earlier rehearsal."""
         self.undoes_faults = rolls_back(unwrapped_class(machine))
         """Whether a command that raises leaves the whole state unchanged."""
-        self.implicit_errors = {"TableLimitExceeded"} if is_atomic(machine) else set[str]()
+        self.implicit_errors = {"TableLimitExceeded", "UniqueViolation"} if is_atomic(machine) else set[str]()
         """The names of the errors that raftlog may declare for the commands."""
         attributes = getattr(machine, "_attributes", None)
         self.stored_keys: StoredKeys = getattr(attributes, "keys", StoredKeys())
@@ -178,7 +185,7 @@ class StateAccess:
         return 0
 
     def table_sizes(self) -> dict[str, tuple[int, int]]:
-        """Return the rows and bytes of each table."""
+        """Return the rows and bytes of each table and index."""
         return {}
 
     def digested_size(self, estimate: int) -> int:

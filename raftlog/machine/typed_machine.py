@@ -23,7 +23,7 @@ from raftlog.machine.event import AnyEvent
 from raftlog.machine.method import Call, CommandMethod, Method, as_transaction, calls_decoder
 from raftlog.machine.result import MAX_RESULT_BYTES, Kind, Result, check_result_size, refusal
 from raftlog.machine.saving.attributes import ClassState, StoredAttribute
-from raftlog.machine.saving.marks import ByKey, marks_of, without_marks
+from raftlog.machine.saving.marks import ByKey, Copied, marks_of, without_marks
 from raftlog.machine.saving.strategy import SNAPSHOT_METHODS, choose_state, detect_tables
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.tracking.plan import Plan, plan_for
@@ -259,20 +259,31 @@ class Machine(StateMachine):
         cls._wants_partial_changes = atomic is False
         ignored: tuple[str, ...] = ()
         saves_itself = bool(inheritance.saving_classes(cls, Machine, SNAPSHOT_METHODS))
-        if (atomic and not saves_itself) or cls._raftlog_atomic or _has_tables(cls):
+        indexes = _indexes(cls)
+        if (atomic and not saves_itself) or cls._raftlog_atomic or indexes or _has_tables(cls):
             from raftlog.machine.atomic.store import STORE
             from raftlog.machine.atomic.wiring import make_atomic
 
             cls._raftlog_atomic = True
             cls._state = cls._attributes = make_atomic(
-                cls, Machine, _state_hints(cls), _stored_keys(cls), methods.values(), _by_key(cls)
+                cls,
+                Machine,
+                _state_hints(cls),
+                _stored_keys(cls),
+                methods.values(),
+                _marked(cls, ByKey),
+                _marked(cls, Copied),
+                indexes,
             )
             ignored = (STORE, *cls._attributes.table_names)
         else:
             cls._state = choose_state(cls, Machine, _state_hints, _stored_keys, has_native_calls)
         cls._raftlog_plan = plan_for(cls, Machine, SNAPSHOT_METHODS, ignored)
         if (plan := cls._raftlog_plan) is not None:
-            plan.keyed = [*plan.keyed, *filter(plan.hints.__contains__, _by_key(cls) if plan.hints else ())]
+            plan.keyed = [
+                *plan.keyed,
+                *filter(plan.hints.__contains__, _marked(cls, ByKey) if plan.hints else ()),
+            ]
             _wrap_overrides(cls)
         if is_deferred:
             for name in ("_commands", "_queries", "checked_from"):
@@ -669,11 +680,29 @@ def state_annotations(cls: type[Machine]) -> dict[str, Any]:
     }
 
 
-def _by_key(cls: type[Machine]) -> list[str]:
+def _marked(cls: type[Machine], mark: type) -> list[str]:
     try:
-        return [name for name, hint in state_annotations(cls).items() if ByKey in marks_of(hint)]
+        return [name for name, hint in state_annotations(cls).items() if mark in marks_of(hint)]
     except MachineRefused:  # a class that saves itself may have any annotations
         return []
+
+
+def _indexes(cls: type[Machine]) -> dict[str, Any]:
+    """Return each `Index` of a class by name, including inherited ones. Raises MachineRefused for a name in use."""
+    members = {name: member for base in reversed(cls.__mro__) for name, member in vars(base).items()}
+    indexes = {name: member for name, member in members.items() if hasattr(type(member), "_is_raftlog_index")}
+    for name in indexes:
+        if any(name in vars(base) for base in Machine.__mro__) or name in StateMachine.__annotations__:
+            raise MachineRefused(
+                f"{cls.__name__}.{name} is part of every state machine: give the index another name"
+            )
+        owners = [base for base in cls.__mro__ if name in vars(base)]
+        if len(rivals := inheritance.most_derived(owners)) > 1:
+            raise MachineRefused(
+                f"{rivals[0].__name__} and {rivals[1].__name__} both have '{name}', and one would lose it: rename "
+                "the index"
+            )
+    return indexes
 
 
 def _has_tables(cls: type[Machine]) -> bool:

@@ -34,7 +34,7 @@ from raftlog.machine.routing.directory import (
     event_name,
 )
 from raftlog.machine.routing.naming import default_name, why_invalid_name
-from raftlog.machine.routing.sharding import why_keys_move
+from raftlog.machine.routing.sharding import why_breaks_shards
 from raftlog.machine.state_machine import GROUPS, StateMachine
 from raftlog.node.context import NodeContext, group_folder
 from raftlog.node.disk_health import DiskMonitor
@@ -560,7 +560,7 @@ class GroupManager:
         except ValueError as error:
             return str(error)
         if listed.shards and isinstance(machine, type) and (first := self.listed.find(listed.first_group)):
-            problem = why_keys_move(machine, dict(first.shard_rules))
+            problem = why_breaks_shards(machine, dict(first.shard_rules))
             if problem and listed.birth:
                 return f"start this node with the class that the other nodes have run since the split. Here, {problem}"
             return problem or machine

@@ -40,6 +40,8 @@ class Level10Transaction(Transaction):
     def get(self, table: StoredTable, key: bytes, stored: bytes | None = None) -> Any:
         opened = self._tables.get(table) or self._open(table)
         if (slot := opened.slots.get(key)) is not None:
+            if opened.pending is not None:
+                opened.pending.expose(key)
             return slot.value
         if (stored := stored or table.rows.get(key)) is None:
             return ABSENT
@@ -50,6 +52,8 @@ class Level10Transaction(Transaction):
             self._sweep()
         self._room -= ROW_OVERHEAD + len(key) + len(stored)
         opened.slots[key] = slot = opened.held.pop(key, None) or Slot(codec.decode(stored), stored)
+        if opened.pending is not None:
+            opened.pending.expose(key)
         return slot.value
 
     def _slot_to_assign(self, table: StoredTable, opened: OpenTable, key: bytes) -> Slot:

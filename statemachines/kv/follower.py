@@ -6,7 +6,8 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Literal, NamedTuple, Self, TypeAlias
 
-from raftlog import Client, HistoryChanged, Level, Now, Position, Subscription, shard_of_key
+from raftlog import Client, HistoryChanged, Level, Position, Subscription, shard_of_key
+from raftlog.extend import Now
 from statemachines.kv import BulkDeleted, Changed, Entry, Item, KeyValue, Listing, Page
 
 KeyEvent: TypeAlias = Changed | BulkDeleted

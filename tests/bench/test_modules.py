@@ -29,6 +29,7 @@ def test_help_is_printed_without_measuring(module: str) -> None:
 @pytest.mark.parametrize(
     "command, printed",
     [
+        ("indexes --entries 2000 --small 500 --calls 200 --rounds 1", "adds an index"),
         ("kv_bulk --keys 1000", "export"),
         ("spread_transactions --rounds 1", "home"),
         ("sql --rounds 1 --seconds 0.2", "{"),

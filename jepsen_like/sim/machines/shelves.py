@@ -8,7 +8,7 @@ from decimal import Decimal
 from itertools import islice
 from typing import Annotated, Literal, NamedTuple, TypeAlias
 
-from raftlog import ByKey, Context, Event, Machine, MachineError, Table, command, query
+from raftlog import ByKey, Context, Event, Index, Machine, MachineError, Table, command, query
 from raftlog.machine.routing.division import Owns
 from raftlog.past.levels import RELEASE_0_6
 
@@ -80,6 +80,8 @@ class Shelves(Machine, emits=[Noted]):
     prices: Annotated[Table[tuple[str, Decimal, float], None], ByKey]
     revisions: Annotated[dict[str, int], ByKey]
     counts: Annotated[dict[str, list[int]], ByKey]
+    by_weight = Index[tuple[str, int], tuple[str, int], Box]("boxes", 0, "weight")
+    by_quarters = Index[tuple[str, float], tuple[str, Decimal, float], None]("prices", 0, 2)
 
     def __init__(self) -> None:
         self.revisions = {}
@@ -121,6 +123,7 @@ class Shelves(Machine, emits=[Noted]):
 
     @query(shard_by="key")
     def read_shelf(self, key: str) -> Shelf:
+        self._check_indexes(key)
         boxes = [(slot, box.weight, box.marks) for (_, slot), box in self.boxes.range(prefix=(key,))]
         labels, counts = sorted(self.labels.get(key, ())), self.counts.get(key, [])
         prices = [
@@ -133,6 +136,14 @@ class Shelves(Machine, emits=[Noted]):
         for key, slot in self.boxes:
             if not owns(key):
                 del self.boxes[key, slot]
+
+    def _check_indexes(self, key: str) -> None:
+        """Fail the call unless the indexes have exactly the rows of a shelf, with the call's own changes."""
+        count, boxes = self.by_weight.count_range(prefix=(key,)), list(self.by_weight.range(prefix=(key,)))
+        expected = sorted(self.boxes.range(prefix=(key,)), key=lambda row: row[1].weight)
+        assert (count, boxes) == (len(expected), expected), f"an index has {boxes}, and its table {expected}"
+        prices = sorted(self.prices.range(prefix=(key,)), key=lambda row: row[0][2])
+        assert list(self.by_quarters.range(prefix=(key,))) == prices, f"an index differs from {prices}"
 
     def _leave_traces(self, context: Context, key: str) -> None:
         """Emit an event and set a timer, which the coming failure must undo."""
@@ -176,6 +187,7 @@ class Shelves(Machine, emits=[Noted]):
                 for (_, at), box in islice(boxes.range(*nearby, reverse=number % 2 == 1), 4):
                     box.weight += 1
                     seen += (at, box.weight, *box.marks)
+                self._check_indexes(key)
             case "shift":
                 direction = -1 if number % 2 else 1
                 for (_, at), box in boxes.range(*nearby, reverse=direction < 0):

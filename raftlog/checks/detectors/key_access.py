@@ -127,6 +127,8 @@ def _watching_class(base: Any) -> Any:
         name for name in _ONE_KEY | _GIVEN_KEYS | _ALL_KEYS if name.startswith("_") and hasattr(base, name)
     )
     members = {"__slots__": (), "_is_watched": True, "__getattribute__": attribute, "__hash__": base.__hash__}
+    if is_table(base):
+        members["_note_search"] = lambda self, key: _run(self, "range", lambda prefix: None, prefix=key)
     return type(base)(base.__name__, (base,), members | {name: operator(name) for name in operators})
 
 

@@ -1,4 +1,4 @@
-"""`raftlog tables`: lists the tables of a state machine, or the rows of one table.
+"""`raftlog tables`: lists the tables of a state machine, or the rows of one table, also by an index.
 
 The command sends the console's built-in query, so it needs the role admin, masks secrets, and needs no class.
 """
@@ -18,7 +18,7 @@ from raftlog.cli.exit_codes import CommandFailed, Exit
 from raftlog.cli.invocation import Invocation, add_connection_flags
 from raftlog.cli.machine_choice import read_directory
 from raftlog.client.blocking import BlockingCalls, BlockingClient
-from raftlog.machine.atomic.paging import PAGE_ROWS, JsonRow, PageQuery, TablePage
+from raftlog.machine.atomic.paging import PAGE_ROWS, JsonRow, ListedIndex, PageQuery, TablePage
 from raftlog.machine.call_errors import BadCommand
 from raftlog.util.text import printable
 from raftlog.util.units import format_size
@@ -41,7 +41,9 @@ _CELL_LENGTH: Final = 80
 def command(
     invocation: Invocation, table: str | None, prefix: str, start: str, stop: str, limit: int, cursor: str
 ) -> None:
-    """Show the rows of TABLE in the order of their keys. Without TABLE, list the tables.
+    """Show the rows of TABLE in the order of their keys. Without TABLE, list the tables and indexes.
+
+    TABLE may be an index. The rows then have its order, and each KEY is a value of its fields.
 
     Type a KEY as it is shown, and binary data as 0x00ff. For a tuple, type its first part, or its first parts as JSON.
     Long values are cut, except with --json. The rows of all shards are merged. A long listing takes several queries,
@@ -50,6 +52,7 @@ def command(
     \b
       raftlog tables orders --start 100 --stop 200
       raftlog tables messages --prefix '["lobby", 7]' --json
+      raftlog tables by_customer --prefix '["ann"]'
     """
     if table is None and (prefix or start or stop or cursor):
         raise click.UsageError("--prefix, --start, --stop and --cursor need a TABLE")
@@ -89,13 +92,33 @@ def _selected_groups(client: BlockingCalls, name: str) -> dict[int, str]:
 
 def _list_tables(shards: Mapping[str, BlockingCalls]) -> tuple[dict[str, object], list[object]]:
     sizes: dict[str, tuple[int, int]] = {}
+    indexes: dict[str, ListedIndex] = {}
     for shard, calls in shards.items():
-        for name, (rows, size) in _read_page(shard, calls, PageQuery()).sizes.items():
+        page = _read_page(shard, calls, PageQuery())
+        for name, index in page.indexes.items():
+            index.size += indexes[name].size if name in indexes else 0
+            indexes[name] = index
+        for name, (rows, size) in page.sizes.items():
             rows_so_far, size_so_far = sizes.get(name, (0, 0))
             sizes[name] = rows_so_far + rows, size_so_far + size
     tables = [{"name": name, "rows": rows, "bytes": size} for name, (rows, size) in sizes.items()]
     lines = [[name, f"{rows:,}", format_size(size)] for name, (rows, size) in sizes.items()]
-    return {"tables": tables}, [_table(["table", "rows", "size"], lines) if lines else "no tables to show"]
+    result: dict[str, object] = {"tables": tables}
+    shown: list[object] = [_table(["table", "rows", "size"], lines) if lines else "no tables to show"]
+    if indexes:
+        result["indexes"] = [
+            {
+                "name": name,
+                "table": each.table,
+                "fields": each.fields,
+                "unique": each.is_unique,
+                "bytes": each.size,
+            }
+            for name, each in indexes.items()
+        ]
+        lines = [[name, str(each), format_size(each.size)] for name, each in indexes.items()]
+        shown += ["", _table(["index", "sorts", "size"], lines)]
+    return result, shown
 
 
 def _list_rows(
@@ -122,9 +145,9 @@ def _list_rows(
 def _rows_of(shard: str, calls: BlockingCalls, asked: PageQuery) -> Iterator[tuple[str, JsonRow]]:
     while True:
         page = _read_page(shard, calls, asked)
-        if asked.table not in page.sizes:
+        if asked.table not in (names := [*page.sizes, *page.indexes]):
             raise CommandFailed(
-                f"{shard} shows no table {asked.table!r}; it shows: {', '.join(page.sizes) or 'none'}"
+                f"{shard} shows no table {asked.table!r}; it shows: {', '.join(names) or 'none'}"
             )
         if page.problem:
             raise CommandFailed(page.problem, Exit.USAGE)

@@ -39,11 +39,11 @@ from raftlog.machine.code.stored_names import stored_names
 from raftlog.machine.guards.class_check import check_class
 from raftlog.machine.guards.migration_check import describe_unmentioned
 from raftlog.machine.routing.naming import stored_topology
-from raftlog.machine.routing.sharding import shard_rules, why_keys_move
+from raftlog.machine.routing.sharding import shard_rules, why_breaks_shards, why_keys_move
 from raftlog.machine.sandbox.calls import OutsideEffect, in_sandbox
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotRefused, StreamReader, write_stream
-from raftlog.machine.state_kinds import traits_of
+from raftlog.machine.state_kinds import allows_duplicates, traits_of
 from raftlog.machine.state_machine import Context, StateMachine
 from raftlog.machine.typed_machine import Machine, method_name_in
 from raftlog.machine.values.serialization import split_call
@@ -112,6 +112,7 @@ def check_upgrade(
       a struct without `omit_defaults`, and let such timers and unhandled events end.
     - If the old code has stored a value of the wrong type, an approval converts a number, and otherwise drops the
       smallest field or row around the value. Outside rows, a field without a default gets its initial value.
+    - A new unique index is rejected if the rows have duplicates after `commands`, or in `backup`.
     - A table that keeps its types is linked, and no row is read. Other tables are converted ahead of time, into a
       copy on disk. Without a migration, a key type can change only between an enum or `NamedTuple` and its plain
       values. A `dict` that becomes a `Table` loses its order of insertion, also if you go back. A `Table` that becomes
@@ -203,11 +204,15 @@ def check_upgrade(
             _check_effects(old, new, _History(generated))
             generated = without_failing(_replayer(old, old, None), generated)
             samples.commands |= {command.body: set() for command in generated}
-            _check_generated(old, new, generated, folder)
+            with allows_duplicates.set(True):
+                _check_generated(old, new, generated, folder)
     if samples.shards and (rules := shard_rules(old)):
         samples.commands = {body: set[int]() for body in commands or ()} | samples.commands
         sides = _replayer(old, old, None), _replayer(new, old, None)
-        if moved := why_keys_move(new, rules) or (samples.shards > 1 and find_moved_key(*sides, samples)):
+        why = (
+            why_keys_move if backup is None else why_breaks_shards
+        )  # only a backup shows that there are shards
+        if moved := why(new, rules) or (samples.shards > 1 and find_moved_key(*sides, samples)):
             raise CheckFailed(moved)
 
 
@@ -311,7 +316,9 @@ def _recorded(machine: type[StateMachine], commands: Sequence[bytes]) -> list[Re
 
 def _check_effects(old: type[StateMachine], new: type[StateMachine], history: _History) -> None:
     """Fail if the sandbox rejects a command of the new class. A comparison ignores what fails with both classes."""
-    request = ReplayRequest(history.commands, [], from_snapshot=history.snapshot is not None)
+    request = ReplayRequest(
+        history.commands, [], from_snapshot=history.snapshot is not None, allows_duplicates=True
+    )
     for answer in _replayer(new, old, history).replay(request).answers:
         if answer.has_outside_effect:
             raise CheckFailed(answer.fault.removeprefix(f"{OutsideEffect.__name__}: "))

@@ -71,7 +71,7 @@ class Comparison:
     """Compares two versions of a class on a sequence of recorded commands.
 
     Commands and queries whose `revision` differs are skipped in both versions, since the author has approved that
-    change.
+    change. Unique indexes are unchecked in both, because the snapshot and the commands may predate such an index.
     """
 
     def __init__(
@@ -134,7 +134,14 @@ class Comparison:
         """Replay the old (0) or the new (1) version up to the last checkpoint."""
         commands = self._commands[: checkpoints[-1]]
         return self._sides[side].replay(
-            ReplayRequest(commands, list(checkpoints), self._queries, self._from_snapshot, self._tables)
+            ReplayRequest(
+                commands,
+                list(checkpoints),
+                self._queries,
+                self._from_snapshot,
+                self._tables,
+                allows_duplicates=True,
+            )
         )
 
     def _compare(self, was: Recording, now: Recording) -> BehaviorChange | None:

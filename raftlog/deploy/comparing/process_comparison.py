@@ -37,6 +37,7 @@ from raftlog.machine.code.sources import code_of
 from raftlog.machine.routing.key_routes import Route
 from raftlog.machine.saving.shared_file import SharedFile
 from raftlog.machine.saving.stream_format import SnapshotRefused
+from raftlog.machine.state_kinds import allows_duplicates
 from raftlog.machine.state_machine import ApplyStopped
 from raftlog.machine.stored_values.approvals import approval_id
 from raftlog.machine.values.serialization import MachineRefused
@@ -486,7 +487,8 @@ class _Version:
         Other losses alone are left to the standby, which has the real state.
         """
         try:
-            self._replayer.take_over(pieces, names)
+            with allows_duplicates.set(True):  # later commands may have removed them
+                self._replayer.take_over(pieces, names)
         except NameReplaced as loss:
             code = code_of(type(self._replayer.make()))
             return CheckOutcome(0, str(loss), approval=approval_id(code, loss.named))

@@ -41,7 +41,7 @@ from raftlog.machine.result import Kind, Result
 from raftlog.machine.routing.key_routes import Route, keys_in_state, route_of
 from raftlog.machine.sandbox.calls import OutsideEffect
 from raftlog.machine.saving.shared_file import SharedFile
-from raftlog.machine.state_kinds import discard_machine
+from raftlog.machine.state_kinds import allows_duplicates, discard_machine
 from raftlog.machine.state_machine import MACHINE, AnswerBeside, ApplyStopped, StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.renames import split_rename
@@ -79,6 +79,8 @@ class ReplayRequest(msgspec.Struct, frozen=True, tag=True):
     """Whether to start from the snapshot, if there is one, instead of the initial state."""
     tables: tuple[str, ...] = ()
     """The attributes that are a `Table` in either version."""
+    allows_duplicates: bool = False
+    """Whether to leave unique indexes unchecked."""
 
 
 class Answer(msgspec.Struct, frozen=True):
@@ -158,6 +160,10 @@ class Replayer:
         Raises:
             SnapshotRefused: the class cannot restore the snapshot.
         """
+        with allows_duplicates.set(request.allows_duplicates or allows_duplicates.get()):
+            return self._record(request)
+
+    def _record(self, request: ReplayRequest) -> Recording:
         applier = self._begin(from_snapshot=request.from_snapshot)
         recording = Recording([], [])
         end = len(request.commands)

@@ -247,6 +247,10 @@ class Takeover:
                 with attributes.restoring(name):
                     attributes.with_repair(name, others.pop(name), partial(load, name))
         for head, batches in tables:
+            if head.is_index:  # it holds nothing that could be lost
+                if saving.index_names:
+                    self._table_takeover().offer_index(machine, head, batches)
+                continue
             names.append(name := saving.keys.name_of(head.name))
             if name in self.skipped:
                 continue
@@ -264,6 +268,9 @@ class Takeover:
                     gone[name] = _encode(head.totals)
                     losses.affected_tables.add(name)
         losses.table = ""
+        if saving.index_names:
+            with attributes.restoring(""):
+                self._table_takeover().build_indexes(machine, self.on_progress, is_rehearsal=is_rehearsal)
         try:
             saving.check_saves(machine)
         except USER_ERRORS as error:
@@ -278,14 +285,17 @@ class Takeover:
         *,
         is_rehearsal: bool,
     ) -> None:
-        from raftlog.deploy.taking_over.table_takeover import TableTakeover
-
         assert self._attributes is not None, "the class has a table"
-        self._tables = self._tables or TableTakeover(self._applier.class_versions.folder)
         rows = msgspec.Raw(saved) if isinstance(saved, bytes) else saved
-        self._tables.load(
+        self._table_takeover().load(
             machine, name, rows, self._attributes, partial(self.on_progress, name), is_rehearsal=is_rehearsal
         )
+
+    def _table_takeover(self) -> TableTakeover:
+        from raftlog.deploy.taking_over.table_takeover import TableTakeover
+
+        self._tables = self._tables or TableTakeover(self._applier.class_versions.folder)
+        return self._tables
 
     def _restore_composed(self, pieces: Sequence[bytes | SharedFile], on_failure: ExitStack) -> RestoredState:
         """Restore a class whose base classes save themselves, and check the attributes that it adds to them."""

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from raftlog.core.deployment import Code, Marked, Record
 from raftlog.core.ids import Index, Micros
+from raftlog.machine.atomic.indexes.violation import UniqueViolation
 from raftlog.machine.atomic.limits import TableLimitExceeded
 from raftlog.machine.local_failure import CallInterrupted as CallInterrupted
 from raftlog.machine.local_failure import is_local
@@ -100,6 +101,8 @@ def error_in(result: Result) -> Exception:
         name, *values = split_call(result.body)
         if name == TableLimitExceeded.__name__:  # the class's author has not planned for this error
             return TableLimitExceeded(*values)
+        if name == UniqueViolation.__name__ and len(values) == 2:  # a log must not get the value
+            return DeclaredError(f"{name} in {values[0]!s:.100}")
         if isinstance(name, str) and name.isidentifier():
             return DeclaredError(name)
     return DeclaredError("an error")

@@ -5,6 +5,8 @@ attributes are live objects under the write barrier of `raftlog.machine.tracking
 feature levels 10 and 11.
 
 - `table`: `Table`, the mapping that users see.
+- `index`: `Index`, which users declare and search.
+- `indexes`: the entries of indexes, and their upkeep.
 - `wiring`: turns a class's attributes into descriptors, and its methods into transactions.
 - `state`: the snapshots and migrations of such a class.
 - `conversion`: converts stored rows to other types, and between tables and dicts.

@@ -7,8 +7,9 @@ from functools import partial
 from itertools import chain, islice
 from typing import Any, Final, TypeVar
 
+from raftlog.machine.atomic.indexes.stored_index import DerivedIndex, StoredIndex
 from raftlog.machine.atomic.read_tracker import TableReadTracker
-from raftlog.machine.atomic.records.derived_rows import DerivedRows
+from raftlog.machine.atomic.records.derived_rows import DerivedRows, OnProgress
 from raftlog.machine.atomic.records.key_codec import END, FIRST
 from raftlog.machine.atomic.records.rows import Rows, RowsView
 from raftlog.machine.atomic.store import STORE, Store
@@ -122,11 +123,11 @@ class AtomicAccess(StateAccess):
 
     @property
     def replay_cost(self) -> int:
-        puts = sum(table.rows.version for table in self._store.tables.values())
+        puts = sum(rows.version for rows in self._store.all_rows.values())
         return self._store.files.written + puts * _PUT_BYTES
 
     def table_sizes(self) -> dict[str, tuple[int, int]]:
-        return {name: (table.rows.count, table.rows.size) for name, table in self._store.tables.items()}
+        return {name: (rows.count, rows.size) for name, rows in self._store.all_rows.items()}
 
     def digested_size(self, estimate: int) -> int:
         return self._attribute_bytes(estimate)  # each table has a running digest
@@ -149,12 +150,19 @@ class AtomicAccess(StateAccess):
             rows = self._store.tables[name].rows
             if self._store.filtered.pop(name, None) != (owns, rows.totals):
                 rows.adopt(_divide(name, owns, None, self._store, partial(Rows.adopt, view=rows.view())))
+        self._store.rebuild_indexes()
 
     def filter_restored_rows(
         self, names: Collection[str], owns: Callable[[Any], bool], preparation: Preparation | None = None
     ) -> None:
         for name in filter(self._store.tables.__contains__, names):
             self._store.row_filters[name] = partial(_divide, name, owns, preparation)
+            if preparation is None:
+                continue
+            for index in self._store.indexes_of(name):
+                kind = index.type
+                derived = preparation.tables.setdefault((kind, owns), DerivedIndex(kind, preparation.folder))
+                index.prepared = partial(_divide_index, derived, partial(preparation.on_progress, kind.place))
 
     def misplaced_rows(self, names: Collection[str], shard: int, shards: int) -> dict[str, MisplacedRows]:
         watchers: dict[str, MisplacedRows] = {}
@@ -167,8 +175,8 @@ class AtomicAccess(StateAccess):
 
     def pieces_with_files(self, view: Any) -> Iterator[bytes | SharedFile] | None:
         # A wrapper's view has a form of its own.
-        names = self._store.tables if self.machine is self._inner else ()
-        has_files = any(view[name].index.files for name in names)
+        parts = view.values() if self.machine is self._inner else ()
+        has_files = any(isinstance(part, RowsView) and part.index.files for part in parts)
         return self._inner._state.pieces_with_files(view) if has_files else None
 
     def expect_own_snapshot(self) -> None:
@@ -231,3 +239,9 @@ def _divide(
         list(share_files(view))  # or each copy would compute the checksums again
     store.filtered[name] = owns, view.totals
     return view
+
+
+def _divide_index(derived: DerivedIndex, on_progress: OnProgress, rows: RowsView) -> StoredIndex:
+    index = derived.update(rows, on_progress)
+    list(share_files(index.rows.view()))  # as in `_divide`
+    return index

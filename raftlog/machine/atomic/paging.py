@@ -1,4 +1,4 @@
-"""The built-in query with which the console and `raftlog tables` page through tables.
+"""The built-in query with which the console and `raftlog tables` page through tables and their indexes.
 
 As a query, a page has the consistency and the routing of any other read, but it needs the role `admin`. The query is no
 method of the class, so that it appears in no schema. Values leave the node only as the text that is shown, which hides
@@ -19,6 +19,7 @@ from typing import Any, Final, Literal, get_args
 import msgspec
 from msgspec import inspect as shapes
 
+from raftlog.machine.atomic.indexes.index_type import IndexType
 from raftlog.machine.atomic.records.key_codec import END, FIRST
 from raftlog.machine.atomic.store import Store
 from raftlog.machine.atomic.transaction import StoredTable
@@ -36,7 +37,10 @@ _CELL_LENGTH: Final = 256
 
 
 class PageQuery(msgspec.Struct, frozen=True):
-    """Selects a page. `prefix`, `start` and `stop` are keys as a person types them. `cursor` is a `TablePage.next`."""
+    """Selects a page. `prefix`, `start` and `stop` are keys as a person types them. `cursor` is a `TablePage.next`.
+
+    `table` may name an index. The keys are then values of that index.
+    """
 
     table: str = ""
     prefix: str = ""
@@ -55,10 +59,20 @@ class JsonRow(msgspec.Struct, array_like=True):
     """A whole row, with its key and value as JSON."""
 
     cursor: str
-    """Selects the page that begins with this row. Cursors sort like keys."""
+    """Selects the page that begins with this row. Cursors sort like keys, or like the entries of an index."""
     key: str
     value: str
     has_fields: bool
+
+
+class ListedIndex(msgspec.Struct):
+    table: str
+    fields: list[str]
+    is_unique: bool
+    size: int
+
+    def __str__(self) -> str:
+        return f"{self.table} by {', '.join(self.fields)}{' (unique)' * self.is_unique}"
 
 
 class TablePage(msgspec.Struct):
@@ -71,6 +85,8 @@ class TablePage(msgspec.Struct):
     problem: str = ""
     json_rows: list[JsonRow] | None = None
     """None unless the query has `as_json`."""
+    indexes: dict[str, ListedIndex] = {}
+    """The indexes of the tables in `sizes`, unless their names or fields begin with an underscore."""
 
     @classmethod
     def decode_result(cls, body: bytes) -> TablePage:
@@ -90,17 +106,60 @@ def answer_page_query(machine: Any, body: bytes) -> Result | None:
     store: Store = machine._raftlog_store
     tables = {name: table for name, table in store.tables.items() if not name.startswith("_")}
     page = TablePage({name: (table.rows.count, table.rows.read_size()) for name, table in tables.items()})
-    if (table := tables.get(asked.table)) is not None:
-        try:
-            start, stop = _key_range(
-                table, type_tree(get_args(machine._state.saved_types[asked.table])[0]), asked
-            )
-        except (ValueError, TypeError, RecursionError) as error:
-            page.problem = _cell(f"this is no key of {asked.table}: {error}")
-        else:
-            rows = _first_rows(page, table, table.rows.scan(start, stop), min(asked.limit, _MAX_PAGE_ROWS))
-            (_fill_json if asked.as_json else _fill_cells)(page, rows)
+    for name, index in store.indexes.items():
+        source, fields, is_unique, _ = index.type.declared
+        names = [each if isinstance(each, str) else f"key[{each}]" for each in fields]
+        if not any(each.startswith("_") for each in (name, source, *names)):
+            page.indexes[name] = ListedIndex(source, names, is_unique, index.rows.size)
+    if asked.table in tables or asked.table in page.indexes:
+        _fill_page(page, machine, asked)
     return Result(Kind.OK, msgspec.msgpack.encode(msgspec.msgpack.encode(page)))
+
+
+def _fill_page(page: TablePage, machine: Any, asked: PageQuery) -> None:
+    store: Store = machine._raftlog_store
+    index = store.indexes.get(asked.table)
+    table = store.tables[asked.table if index is None else index.type.declared.table]
+    try:
+        if index is None:
+            key_type = type_tree(get_args(machine._state.saved_types[asked.table])[0])
+            stored = ((key, key, data) for key, data in table.rows.scan(*_key_range(table, key_type, asked)))
+        else:
+            entries = index.rows.scan(*_entry_range(index.type, asked))
+            stored = (
+                (entry, key := index.type.key_in(entry), table.rows.get(key) or b"") for entry, _ in entries
+            )
+    except (ValueError, TypeError, RecursionError) as error:
+        page.problem = _cell(f"this is no {'key' if index is None else 'value'} of {asked.table}: {error}")
+        return
+    rows = _first_rows(page, table, stored, min(asked.limit, _MAX_PAGE_ROWS))
+    (_fill_json if asked.as_json else _fill_cells)(page, rows)
+
+
+def _entry_range(index: IndexType, asked: PageQuery) -> tuple[bytes, bytes]:
+    """Like `_key_range`. A JSON array has whole parts, also for a single field, and may have `null`."""
+
+    def parts_in(typed: str) -> list[Any]:
+        parts = msgspec.json.decode(typed) if typed.startswith("[") else [typed]
+        if len(parts) > len(index.fields):
+            raise ValueError(f"the index has only the fields {', '.join(map(str, index.declared.fields))}")
+        return [
+            None if part is None else _parse_key(type_tree(field.cls), part)
+            for field, part in zip(index.fields, parts, strict=False)
+        ]
+
+    start, stop = FIRST, END
+    if asked.prefix:
+        parts = parts_in(asked.prefix)
+        if len(index.fields) == 1 and index.fields[0].cls in (str, bytes) and asked.prefix[0] != "[":
+            start, stop = index.prefix_range(parts[0])
+        else:
+            start, stop = index.pack(parts), index.pack(parts) + END
+    if asked.start:
+        start = max(start, index.pack(parts_in(asked.start)))
+    if asked.stop:
+        stop = min(stop, index.pack(parts_in(asked.stop)))
+    return max(start, bytes.fromhex(asked.cursor)), stop
 
 
 def _key_range(table: StoredTable, key_type: shapes.Type, asked: PageQuery) -> tuple[bytes, bytes]:
@@ -143,16 +202,16 @@ def _as_typed(key: Any, shown: Callable[[Any], Any]) -> Any:
 
 
 def _first_rows(
-    page: TablePage, table: StoredTable, stored: Iterator[tuple[bytes, bytes]], limit: int
+    page: TablePage, table: StoredTable, stored: Iterator[tuple[bytes, bytes, bytes]], limit: int
 ) -> list[tuple[bytes, Any, Any]]:
-    """Return the encoded key, the key and the value of each row that fits into a page, and set the page's `next`."""
+    """Decode the keys and values that fit into a page, each of which follows its cursor. Set the page's `next`."""
     rows, size = list[tuple[bytes, Any, Any]](), 0
-    for packed, data in stored:
+    for cursor, packed, data in stored:
         if len(rows) >= limit or size > _PAGE_BYTES:
-            page.next = packed.hex()
+            page.next = cursor.hex()
             break
         size += len(packed) + len(data)
-        rows.append((packed, table.type.keys.unpack(packed), table.type.values.decode(data)))
+        rows.append((cursor, table.type.keys.unpack(packed), table.type.values.decode(data)))
     return rows
 
 
@@ -171,12 +230,12 @@ def _fill_cells(page: TablePage, rows: list[tuple[bytes, Any, Any]]) -> None:
 
 def _fill_json(page: TablePage, rows: list[tuple[bytes, Any, Any]]) -> None:
     page.json_rows = []
-    for packed, key, value in rows:
+    for cursor, key, value in rows:
         names = _public_fields(type(value))
         data = _as_json(value) if names is None else {name: _as_json(getattr(value, name)) for name in names}
         # Unlike msgspec, `json` can write a lone surrogate.
         page.json_rows.append(
-            JsonRow(packed.hex(), json.dumps(_as_typed(key, _as_json)), json.dumps(data), names is not None)
+            JsonRow(cursor.hex(), json.dumps(_as_typed(key, _as_json)), json.dumps(data), names is not None)
         )
 
 

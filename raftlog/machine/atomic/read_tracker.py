@@ -50,7 +50,7 @@ class _Record(NamedTuple):
 class TableReadTracker(ReadTracker):
     """Knows the rows, ranges, row counts and attributes that each query has read.
 
-    Rows log the keys that they store. Attributes and counts are few, so they are compared instead.
+    Tables and indexes log the keys that they store. Attributes and counts are few, so they are compared instead.
 
     Invariants:
 
@@ -64,25 +64,25 @@ class TableReadTracker(ReadTracker):
         self._new: deque[tuple[Hashable, _Record | None]] = deque()
         """The readers that have run, each with its record if that was small enough."""
         self._records: dict[Hashable, _Record] = {}
-        self._indexes = {name: KeyIndex() for name in store.tables}
-        self._readers: dict[str, dict[int, Hashable]] = {name: {} for name in store.tables}
+        self._indexes = {name: KeyIndex() for name in store.all_rows}
+        self._readers: dict[str, dict[int, Hashable]] = {name: {} for name in store.all_rows}
         """The readers of each table's rows, by the numbers of their records."""
         self._values: dict[_Value, tuple[object, dict[Hashable, None]]] = {}
         """Each value that was read, with its readers."""
         self._is_closed = False
-        for table in store.tables.values():
-            table.rows.changed_keys = []
+        for rows in store.all_rows.values():
+            rows.changed_keys = []
 
     def run(self, reader: Hashable, query: Callable[[], Result], max_bytes: int) -> Result:
         if self._is_closed:
             return query()
         store = self._store
         attributes: dict[str, object] = {}
-        reads = {name: Reads() for name in store.tables}
+        reads = {name: Reads() for name in store.all_rows}
         try:
             store.read_attributes = attributes
-            for name, table in store.tables.items():
-                table.rows.reads = reads[name]
+            for name, rows in store.all_rows.items():
+                rows.reads = reads[name]
             result = query()
         finally:
             # An abandoned query must leave the recording and the record of a later run alone.
@@ -112,8 +112,8 @@ class TableReadTracker(ReadTracker):
         for (is_count, name), (seen, readers) in self._values.items():
             if (self._store.tables[name].rows.key_version if is_count else attributes.get(name)) != seen:
                 outdated |= readers
-        for name, table in self._store.tables.items():
-            if (keys := _pop_changed_keys(table.rows)) is None:
+        for name, rows in self._store.all_rows.items():
+            if (keys := _pop_changed_keys(rows)) is None:
                 outdated |= dict.fromkeys(self._records)
             elif keys and (numbered := self._readers[name]):
                 numbers = self._indexes[name].readers_of(keys) if matches_keys else numbered
@@ -129,15 +129,15 @@ class TableReadTracker(ReadTracker):
     def close(self) -> None:
         self._is_closed = True
         self._stop_recording()  # a stuck query never does, and the reads of all commands would pile up
-        for name, table in self._store.tables.items():
-            table.rows.changed_keys = None
+        for name, rows in self._store.all_rows.items():
+            rows.changed_keys = None
             self._indexes[name], self._readers[name] = KeyIndex(), {}
         self._records, self._values, self.size = {}, {}, 0
 
     def _stop_recording(self) -> None:
         self._store.read_attributes = None
-        for table in self._store.tables.values():
-            table.rows.reads = None
+        for rows in self._store.all_rows.values():
+            rows.reads = None
 
     def _index_new(self) -> None:
         while self._new:

@@ -4,6 +4,7 @@ Without tables, a snapshot is that of any class with annotated attributes. `tabl
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from types import GenericAlias
 from typing import Any, get_args
 
@@ -11,7 +12,8 @@ import msgspec
 
 from raftlog.machine.atomic.access import AtomicAccess
 from raftlog.machine.atomic.conversion import batches_of_dict, convert_row, encode_as_dict, needs_conversion
-from raftlog.machine.atomic.records.rows import Batch, RowsView
+from raftlog.machine.atomic.indexes.index_type import Declaration, IndexType
+from raftlog.machine.atomic.records.rows import Batch, Rows, RowsView
 from raftlog.machine.atomic.store import STORE, Store, store_of
 from raftlog.machine.atomic.table_stream import (
     Chunks,
@@ -40,7 +42,14 @@ class AtomicState(ClassState):
 
     access = AtomicAccess
 
-    def __init__(self, owner: str, hints: Mapping[str, Any], keys: StoredKeys) -> None:
+    def __init__(
+        self, owner: str, hints: Mapping[str, Any], keys: StoredKeys, indexes: Mapping[str, Declaration]
+    ) -> None:
+        for name in filter(hints.__contains__, indexes):
+            raise MachineRefused(
+                f"the index {owner}.{name} is no part of the state, so it takes no annotation: write "
+                f"`{name} = Index[value type, key type, row type](...)`"
+            )
         types = {name: get_args(hint) for name, hint in hints.items() if is_table(hint)}
         self.tables: dict[str, TableType] = {}
         for name, arguments in types.items():
@@ -57,12 +66,40 @@ class AtomicState(ClassState):
         self.live_names = self.with_sets = ()
         self.codecs = {name: self._codec_of(name) for name in self.names if name not in self.tables}
         self._encoders, self._without_zones = {name: codec.encode for name, codec in self.codecs.items()}, {}
+        self.indexes: dict[str, IndexType] = {}
+        """The indexes by their names in views and snapshots."""
+        for name, declared in indexes.items():
+            self._add_index(name, declared)
+        self.indexes = dict(sorted(self.indexes.items()))
+        self.index_names = tuple(indexes)
+
+    def _add_index(self, name: str, declared: Declaration) -> None:
+        if (table := declared.table) not in self.table_names:
+            raise MachineRefused(
+                f"the index {self._owner}.{name} is on {table!r}, which is not the name of a Table of this class: "
+                f"it has {', '.join(map(repr, self.tables)) or 'none'}"
+            )
+        index = IndexType(
+            self._owner, name, declared, self.tables[table], self.saved_types[table], self.keys.key_of(table)
+        )
+        if (first := self.indexes.setdefault(index.stored_name, index)) is not index:
+            raise MachineRefused(f"the index {index.place} is the same as {first.name}: remove one of them")
+
+    def why_unfit_for_shards(self) -> str | None:
+        for index in self.indexes.values():
+            if not index.fits_shards:
+                return (
+                    f"the index {index.place} is unique, but a shard cannot see the rows of other shards. To make "
+                    f"values unique for each shard key, give {index.table.place} the mark ByKey and tuples as keys, "
+                    "and begin the index with the field 0. Otherwise, remove `unique=True`"
+                )
+        return None
 
     def _codec_of(self, name: str) -> ValueCodec:
         return ValueCodec(f"{self._owner}.{name}", self.saved_types[name], takes_none=True)
 
     def view(self, machine: object, *, has_more: bool = False) -> dict[str, Any]:
-        """Return a view of the attributes, and a `RowsView` of each table, without reading any row."""
+        """Return a view of the attributes, and a `RowsView` of each table and index, without reading any row."""
         store: Store = getattr(machine, STORE)
         store.store_standing()
         self._check_attributes(machine, has_more=has_more, stored=(*store.attributes, *store.tables))
@@ -70,10 +107,14 @@ class AtomicState(ClassState):
             attributes = {name: Encoded(store.attributes[name]) for name in self.codecs}
         else:
             attributes = self._view_of({name: vars(machine)[name] for name in self.codecs})
-        return {
+        view = {
             name: store.tables[name].rows.view() if name in self.tables else attributes[name]
             for name in self.names
         }
+        for stored_name, kind in self.indexes.items():
+            assert store.indexes[kind.name].is_current, f"{kind.place} has missed a replacement of its rows"
+            view[stored_name] = store.indexes[kind.name].rows.view()
+        return view
 
     def pieces(self, view: Mapping[str, Any]) -> Iterator[bytes]:
         """Encode a view with its live rows. Raises LocalFailure if a file is damaged."""
@@ -92,6 +133,8 @@ class AtomicState(ClassState):
         tables = {name: value for name, value in view.items() if isinstance(value, RowsView)}
         heads = [
             TableHead(self.keys.key_of(name), self.tables[name].signature, rows.totals)
+            if (index := self.indexes.get(name)) is None
+            else TableHead(name, index.signature(tables[index.declared.table].totals), rows.totals)
             for name, rows in tables.items()
         ]
         attributes = super().pieces({name: value for name, value in view.items() if name not in tables})
@@ -99,12 +142,22 @@ class AtomicState(ClassState):
 
     def summary(self, view: Mapping[str, Any]) -> dict[str, Any]:
         return {
-            name: Encoded(_encode(value.totals)) if name in self.tables else value
+            name: Encoded(_encode(value.totals)) if name in self.tables or name in self.indexes else value
             for name, value in view.items()
         }
 
     def restore(self, machine: object, chunks: Chunks, version: int = 1) -> None:
         """Set a new instance's state from a snapshot, which may have a dict in place of a table, or the reverse."""
+        store: Store = getattr(machine, STORE)
+        generations = [table.rows.generation for table in store.tables.values()]
+        self._load(machine, chunks)
+        # A takeover restores single attributes while it loads the tables, and builds the indexes itself.
+        if generations != [table.rows.generation for table in store.tables.values()]:
+            store.rebuild_indexes()
+            store.check_unique()
+
+    def _load(self, machine: object, chunks: Chunks) -> None:
+        """Restore attributes and tables, and those indexes that need no build."""
         store: Store = getattr(machine, STORE)
         store.store_standing()
         saved, name, values = read_saved(chunks), "", {}
@@ -123,7 +176,9 @@ class AtomicState(ClassState):
                 elif name in self.codecs:
                     restore_attribute(bytes(data))
             for head, batches in saved.tables:
-                if (name := self.keys.name_of(head.name)) in self.codecs:
+                if head.is_index:
+                    store.offer_index(head.name, head.signature, batches.load_into)
+                elif (name := self.keys.name_of(head.name)) in self.codecs:
                     restore_attribute(
                         b"".join(encode_as_dict(head.totals.rows, batches, self.saved_types[name]))
                     )
@@ -165,15 +220,25 @@ class AtomicState(ClassState):
 
         with untracked(machine):
             store.run(machine, Mode.BULK, run)
+        store.check_unique()
 
     def copy_from(self, machine: object, before: ClassState, old: object) -> None:
         store: Store = getattr(machine, STORE)
         names = self.same_typed(before)
         sources = {name: self.source_of(name, before) for name in names}
         tables = [name for name in names if name in self.tables and sources[name] in before.table_names]
-        self.restore(machine, self._copied(before, old, [name for name in names if name not in tables]))
+        self._load(machine, self._copied(before, old, [name for name in names if name not in tables]))
         for name in tables:
             store.tables[name].rows.adopt(before.view(old)[sources[name]])
+        if self.indexes and (source := store_of(old)) is not None:
+            for index in source.indexes.values():
+                signature = index.type.signature(index.source.totals)
+                store.offer_index(
+                    index.type.stored_name, signature, partial(Rows.adopt, view=index.rows.view())
+                )
+        store.rebuild_indexes()
+        if not hasattr(machine, "migrate"):  # which may still remove duplicates
+            store.check_unique()
 
     def encode_attributes(self, machine: object, names: Sequence[str]) -> Iterator[bytes]:
         view = self.view(machine)
@@ -208,6 +273,8 @@ class AtomicState(ClassState):
         if found := super().first_difference([_encode(left.attributes)], [_encode(right.attributes)]):
             return found
         for (head, batches), (_, others) in zip(left.tables, right.tables, strict=True):
+            if head.is_index:
+                continue
             table = self.tables[name := self.keys.name_of(head.name)]
             first, second = (
                 dict(row for batch in side for row in zip(*batch, strict=True)) for side in (batches, others)

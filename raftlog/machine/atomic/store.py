@@ -2,12 +2,15 @@
 
 import copy
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from types import FrameType, SimpleNamespace
 from typing import Any, Final, NoReturn, TypeVar, cast
 
 from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
+from raftlog.machine.atomic.indexes.index_type import IndexType
+from raftlog.machine.atomic.indexes.stored_index import StoredIndex
+from raftlog.machine.atomic.indexes.upkeep import TableIndexes
 from raftlog.machine.atomic.records.key_codec import KeyCodec
 from raftlog.machine.atomic.records.record_file import TableFiles
 from raftlog.machine.atomic.records.rows import Rows, RowsView, Totals
@@ -40,9 +43,24 @@ class Store:
     snapshot has exactly the same rows.
     """
 
-    def __init__(self, codecs: Mapping[str, ValueCodec], tables: Mapping[str, TableType]) -> None:
+    def __init__(
+        self,
+        codecs: Mapping[str, ValueCodec],
+        tables: Mapping[str, TableType],
+        indexes: Iterable[IndexType] = (),
+    ) -> None:
         self.files = TableFiles()
         self.tables = {name: StoredTable(kind, Rows(self.files)) for name, kind in tables.items()}
+        self.indexes = {
+            kind.name: StoredIndex(kind, self.tables[kind.declared.table].rows, self.files)
+            for kind in indexes
+        }
+        for name, table in self.tables.items():
+            if own := self.indexes_of(name):
+                table.indexes = TableIndexes(own)
+        self.all_rows = {name: table.rows for name, table in self.tables.items()}
+        """The rows of each table, and the entries of each index."""
+        self.all_rows |= {name: index.rows for name, index in self.indexes.items()}
         self.has_attributes = False
         """Whether the attributes are bytes in this store, as below `COMMANDS_ARE_ATOMIC`, and not live objects."""
         self.attributes: dict[str, bytes] = {}
@@ -94,12 +112,37 @@ class Store:
         self.files.folder = folder
         for table in self.tables.values():
             table.rows.adopt(table.rows.view())
+        for index in self.indexes.values():
+            index.follow_folder()
+
+    def indexes_of(self, table: str) -> list[StoredIndex]:
+        return [index for index in self.indexes.values() if index.type.declared.table == table]
+
+    def offer_index(self, stored_name: str, signature: int, fill: Callable[[Rows], None]) -> None:
+        """Load a saved index, if the class declares that index and it was made from exactly the present rows."""
+        for index in self.indexes.values():
+            if (
+                index.type.stored_name == stored_name
+                and index.type.signature(index.source.totals) == signature
+            ):
+                index.load(fill)
+
+    def rebuild_indexes(self) -> None:
+        """Build the indexes whose tables have been replaced. Raises IndexRejected."""
+        for index in self.indexes.values():
+            if not index.is_current:
+                index.rebuild()
+
+    def check_unique(self) -> None:
+        """Raise IndexRejected if a rebuild or a bulk change has left duplicates."""
+        for index in self.indexes.values():
+            index.check_unique()
 
     def close(self) -> None:
         """Remove the files of the tables, as soon as no view needs them."""
         self.files.failure = self.files.failure or "the tables have been replaced"
-        for table in self.tables.values():
-            table.rows.release()
+        for rows in self.all_rows.values():
+            rows.release()
 
     def keys_of(self, table: StoredTable) -> KeyCodec:
         """Return the codec with which a loop decodes keys."""
@@ -110,7 +153,7 @@ class Store:
         """Run `work` as one transaction, which is stored if `work` returns and the mode allows that.
 
         Raises:
-            TypeError, TableLimitExceeded: a value cannot be stored, so nothing was.
+            TypeError, TableLimitExceeded, UniqueViolation: a value cannot be stored, so nothing was.
             LocalFailure: a file has failed, now or earlier, or a query cannot open a file now.
         """
         limit, self.limit = self.limit, 0
@@ -191,6 +234,7 @@ class Store:
                 )
         try:
             self._store(standing)
+            self.check_unique()
         except TypeError as error:
             raise MachineRefused(str(error)) from None
 
@@ -247,7 +291,7 @@ class Store:
             if values
             else values
         )
-        size = sum(table.rows.size for table in self.tables.values()) if limit else 0
+        size = sum(rows.size for rows in self.all_rows.values()) if limit else 0
         transaction.store_rows(size, limit)
         self.attributes.update(encoded)
 

@@ -72,6 +72,8 @@ class SweepingTransaction(Transaction):
             slot, stored = opened.slots.get(key), None
         if slot is not None:
             self._note_use(slot, codec)
+            if opened.pending is not None:
+                opened.pending.expose(key)
             if self.savepoints is not None:
                 self.savepoints.before_use((table, key), slot.value)
             return slot.value
@@ -81,6 +83,8 @@ class SweepingTransaction(Transaction):
             self._lost.check(table, key)
         value = opened.held.pop(key).value if (is_held := key in opened.held) else codec.decode(stored)
         opened.slots[key] = slot = Slot(value, stored, False, size := len(stored))
+        if opened.pending is not None:
+            opened.pending.expose(key)
         if self.savepoints is not None:
             self.savepoints.note_fetch((table, key), size, is_decoded=not is_held)
             self.savepoints.before_use((table, key), value)
@@ -94,6 +98,14 @@ class SweepingTransaction(Transaction):
             for table, opened in self._tables.items():
                 opened.held = _compare(table, opened.held)[0]
         Transaction.store_rows(self, total, limit)
+
+    def check_no_lost_changes(self, place: str) -> None:
+        # Only a call that stores nothing loses changes of fields.
+        if self._lost is not None and self.mode in (_QUERY, Mode.PREDECESSOR):
+            raise TypeError(
+                f"this call cannot search {place}, because it has changed more than {limits.MAX_CHANGED_BYTES:,} bytes "
+                "of rows in ways that are not stored: keep temporary values in a local dict"
+            )
 
     def rows_in_memory(self) -> Iterator[Row]:
         return ((table, key) for table, each in self._tables.items() for key in (*each.slots, *each.held))
@@ -113,6 +125,8 @@ class SweepingTransaction(Transaction):
         if (slot := opened.slots.pop(key, None)) is None:  # a local failure has interrupted the assignment
             return
         self._unmeasured.pop(slot, None)
+        if opened.pending is not None:
+            opened.pending.expose(key)
         if before.open is not None:
             opened.slots[key] = before.open
         if before.held is not None:

@@ -40,7 +40,7 @@ class Table[K, V](MutableMapping[K, V]):
     - A key may have 4 KiB, a row 16 MiB, and the changes of a command 64 MiB (`TableLimitExceeded`).
     - A table must be an attribute of its own, not a part of a value, an argument or a result: return a `copy()`.
     - Assigning a mapping to the attribute replaces all rows, and using the replaced table raises `TypeError`.
-    - `len` reads no rows.
+    - `len` reads no rows. An `Index` finds rows by their fields.
     - Between calls, a unit test may read and change the rows of a plain instance directly.
     - `Table[int, Order]()` creates a table without a state machine, for tests.
 
@@ -271,6 +271,9 @@ class Table[K, V](MutableMapping[K, V]):
         store, table = self._parts
         for key, _ in self._scan(FIRST, END, reverse=False):
             store.transaction.set(table, key, ABSENT)
+
+    def _note_search(self, key: object) -> None:
+        """Let the check of a split see that an index searches the rows of one shard key, or with None all rows."""
 
     def _can_copy(self) -> bool:
         """Return False where an earlier release may run the same call, or has run it."""

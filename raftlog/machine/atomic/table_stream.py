@@ -4,6 +4,8 @@
     attributes   the MessagePack map of the other attributes
     rows         for each table in turn
 
+Indexes follow the tables, in the same form. An index's signature also covers the totals of its table.
+
 A record is [start, stop, size, [key, ...], [value, ...]]. In format 1, a table's rows are any number of chunks
 [rows, [start, ...], [record, ...]], and equal states give equal chunks. In format 2, they are one chunk `_SavedIndex`,
 followed by the files of the index's base and of the rows. Those differ between replicas, and also hold rows that were
@@ -17,6 +19,7 @@ from typing import Any, Final, NamedTuple, TypeAlias, cast
 import msgspec
 
 from raftlog.machine.atomic.conversion import encode_as_dict
+from raftlog.machine.atomic.indexes.index_type import NAME_PREFIX
 from raftlog.machine.atomic.records import index_base
 from raftlog.machine.atomic.records.index_base import IndexBase, Run, Slots
 from raftlog.machine.atomic.records.record_file import RecordFile, TableFiles
@@ -37,6 +40,10 @@ class TableHead(NamedTuple):
     name: str
     signature: int
     totals: Totals
+
+    @property
+    def is_index(self) -> bool:
+        return self.name.startswith(NAME_PREFIX)
 
 
 class _SavedIndex(msgspec.Struct, array_like=True):

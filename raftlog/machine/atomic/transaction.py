@@ -26,6 +26,9 @@ ABSENT: Final[Any] = object()
 SWEEP_BYTES = 2 << 20
 """The bytes of rows that a call may fetch or assign before a sweep frees the rows that are no longer needed."""
 
+Changes: TypeAlias = list[tuple[bytes, bytes | None]]
+"""Keys with their new bytes, or with None if they are removed."""
+
 
 class Mode(Enum):
     COMMAND = auto()
@@ -71,6 +74,7 @@ class StoredTable(msgspec.Struct, eq=False):
     type: TableType
     rows: Rows
     loops: set[_Loop] = msgspec.field(default_factory=set)
+    indexes: Upkeep | None = None
 
 
 Row: TypeAlias = tuple[StoredTable, bytes]
@@ -104,6 +108,30 @@ class OpenTable(msgspec.Struct):
     """The keys that exist and are not stored. They are sorted only once a loop needs them."""
     removed_until: dict[tuple[bytes, bool], bytes] = {}
     """For a loop's origin and direction, the key up to which all stored rows are removed. Keeps draining linear."""
+    pending: Exposure | None = None
+    """None until the call's first lookup in an index of the table."""
+
+
+class Upkeep(Protocol):
+    """What a transaction tells the indexes of a table before it stores rows."""
+
+    def plan(
+        self, transaction: Transaction, table: StoredTable, changed: Changes
+    ) -> list[tuple[StoredTable, Changes]]:
+        """Return what the indexes must store together with these rows, or raise if they cannot."""
+
+    def put_early(self, transaction: Transaction, table: StoredTable, key: bytes, data: bytes | None) -> None:
+        """Store the entries of a row that a bulk change is about to store."""
+
+
+class Exposure(Protocol):
+    """What a transaction tells the lookups in a table's indexes."""
+
+    def expose(self, key: bytes) -> None:
+        """Note that a row has been assigned, or that the call's code may change it from now on."""
+
+    def drop_forgotten(self, opened: OpenTable) -> None:
+        """Free the notes on the rows that a sweep has forgotten."""
 
 
 class UndoLog(Protocol):
@@ -167,6 +195,9 @@ class Transaction:
         """Return the codec with which this call decodes keys."""
         return table.keys
 
+    def check_no_lost_changes(self, place: str) -> None:
+        """Raise TypeError if the index at `place` cannot know all changes of this call."""
+
     def count(self, table: StoredTable) -> int:
         return table.rows.read_count() + (self._tables[table].growth if table in self._tables else 0)
 
@@ -182,6 +213,8 @@ class Transaction:
         """Assign the value of a key, or remove the key with `ABSENT`."""
         opened = self._tables.get(table) or self._open(table)
         slot = self._slot_to_assign(table, opened, key)
+        if opened.pending is not None:
+            opened.pending.expose(key)
         existed, exists = slot.value is not ABSENT, value is not ABSENT
         # The old bytes are not needed, and a command may remove more of them than would fit into memory.
         slot.value, slot.stored, slot.is_assigned = value, slot.stored and b"", True
@@ -201,16 +234,18 @@ class Transaction:
                 loop.existed.setdefault(key, existed)
 
     def store_rows(self, total: int = 0, limit: int = 0) -> None:
-        """Store the changed rows, or raise TypeError or `TableLimitExceeded` before storing any.
+        """Store the changed rows, or raise TypeError, `TableLimitExceeded` or `UniqueViolation` before storing any.
 
         With a `limit`, the tables, which have `total` bytes, must not grow beyond that.
         """
         for check in self.checks:
             check()
-        changes: list[tuple[Rows, list[tuple[bytes, bytes | None]]]] = []
-        size = 0
+        changes: list[tuple[StoredTable, Changes]] = []
+        size, has_indexes = 0, False
         for table, opened in self._tables.items():
-            changes.append((table.rows, changed := []))
+            changes.append((table, changed := []))
+            if table.indexes is not None:
+                has_indexes = True
             opened.slots |= opened.held
             for key, slot in opened.slots.items():
                 if (data := self._encoded(table, key, slot)) is not slot.stored:
@@ -219,27 +254,35 @@ class Transaction:
                         self._check_size(table, size)
         # The order of the slots may differ between replicas, so it must not decide which kind of error comes first.
         if self.shard is not None:
-            for table, (_, changed) in zip(self._tables, changes, strict=True):
+            for table, changed in changes:
                 if table.type.is_by_key:
                     self._check_keys(self.shard, table, changed)
+        for table, changed in changes.copy() if has_indexes else ():
+            if (
+                changed
+                and table.indexes is not None
+                and (planned := table.indexes.plan(self, table, changed))
+            ):
+                changes += planned
+                size += sum(len(entry) for _, entries in planned for entry, _ in entries) if limit else 0
         if limit and total + size > limit:
             growth = {
-                table.type.place: sum(_size(key, data) - _size(key, rows.get(key)) for key, data in changed)
-                for table, (rows, changed) in zip(self._tables, changes, strict=True)
+                table.type.place: sum(
+                    _size(key, data) - _size(key, table.rows.get(key)) for key, data in changed
+                )
+                for table, changed in changes
             }
             if (after := total + sum(growth.values())) > max(total, limit):
                 raise TableLimitExceeded(max(sorted(growth), key=growth.__getitem__), "disk", after, limit)
-        for rows, changed in changes:
+        for table, changed in changes:
             changed.sort()
             for key, data in changed:
-                rows.put(key, data)
+                table.rows.put(key, data)
 
     def _open(self, table: StoredTable) -> OpenTable:
         return self._tables.get(table) or self._tables.setdefault(table, OpenTable())
 
-    def _check_keys(
-        self, shard: ShardNumbers, table: StoredTable, changed: list[tuple[bytes, bytes | None]]
-    ) -> None:
+    def _check_keys(self, shard: ShardNumbers, table: StoredTable, changed: Changes) -> None:
         """Raise TypeError if a row of another shard is added or changed.
 
         Old data may have such rows. A repair removes them, or assigns a whole table in which some remain as they are.
@@ -266,6 +309,8 @@ class Transaction:
 
     def _put_early(self, table: StoredTable, key: bytes, slot: Slot, data: bytes | None) -> None:
         """Store or remove a row before the call ends, in the mode `BULK`."""
+        if table.indexes is not None:
+            table.indexes.put_early(self, table, key, data)
         table.rows.put(key, data)
         opened = self._tables[table]
         opened.growth -= (data is not None) - (slot.stored is not None)
@@ -276,6 +321,9 @@ class Transaction:
         if self.mode is not Mode.BULK:
             size = min(3 * size, max(size, limits.MAX_CHANGED_BYTES) // 2)
         self._room = max(SWEEP_BYTES, size)
+        for opened in self._tables.values():
+            if opened.pending is not None:
+                opened.pending.drop_forgotten(opened)
 
     def _encoded(self, table: StoredTable, key: bytes, slot: Slot) -> bytes | None:
         """Return the bytes to store for a row, which are `slot.stored` itself if the row is unchanged."""

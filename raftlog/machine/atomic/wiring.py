@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from raftlog.core.versions import LIMITS_RESULTS
 from raftlog.machine import inheritance
+from raftlog.machine.atomic.indexes.violation import UniqueViolation
 from raftlog.machine.atomic.limits import TableLimitExceeded
 from raftlog.machine.atomic.paging import answer_page_query
 from raftlog.machine.atomic.savepoints import Savepoint
@@ -48,6 +49,8 @@ def make_atomic(
     keys: StoredKeys,
     methods: Iterable[Method[..., ..., Any]],
     by_key: Collection[str],
+    copied: Collection[str],
+    indexes: Mapping[str, Any],
 ) -> AtomicState:
     """Change a subclass of `root`, which is `Machine`, and return its serializer. Raises MachineRefused."""
     if saving := inheritance.saving_classes(cls, root, SNAPSHOT_METHODS):
@@ -55,9 +58,14 @@ def make_atomic(
             f"{cls.__name__} cannot have a Table, because {saving[0].__name__} saves its own state: keep all state in "
             "annotated attributes of a plain Machine"
         )
-    state = AtomicState(cls.__name__, hints, keys)
+    # A subclass may give the table other types than an inherited index names.
+    declared = {name: index._declaration(with_types=name in vars(cls)) for name, index in indexes.items()}
+    state = AtomicState(cls.__name__, hints, keys, declared)
     for name, table in state.tables.items():
         table.is_by_key = name in by_key
+    for index in state.indexes.values():
+        has_shard_key = index.table.is_by_key and 0 in index.declared.fields
+        index.fits_shards |= has_shard_key or index.declared.table in copied
     if any(isinstance(vars(cls).get(name), dataclasses.Field) for name in state.names):
         _add_descriptors_later(cls, state)
     else:
@@ -71,6 +79,8 @@ def make_atomic(
         )
         if state.tables and not is_query:
             method.add_error(TableLimitExceeded)
+        if not is_query and any(index.is_unique for index in declared.values()):
+            method.add_error(UniqueViolation)
     _wrap(cls, "apply", _as_apply)
     _wrap(cls, "query", _as_query)
     for name in _HOOKS:
@@ -89,7 +99,7 @@ class _StoreCreator(cached_property[Store]):
 
 def _create_store(machine: Any) -> Store:
     state: AtomicState = machine._state
-    store = Store(state.codecs, state.tables)
+    store = Store(state.codecs, state.tables, state.indexes.values())
     vars(machine).update({name: Table._of(store, name) for name in state.tables})
     for name in state.codecs:
         if (default := getattr(type(machine), name, ABSENT)) is not ABSENT:
@@ -182,7 +192,7 @@ def _as_apply(apply: Callable[..., Result]) -> Callable[..., Result]:
                 return apply(self, command, context)
             store.limit = context.table_limit
             return store.run(self, _COMMAND, attempt, self, command, context)
-        except TableLimitExceeded as error:
+        except (TableLimitExceeded, UniqueViolation) as error:
             context.begin_again()
             return Result(Kind.ERROR, encode_error(error, context.level))
         except BaseException as error:

@@ -181,7 +181,7 @@ class _ClassCode:
         machine = self.machine
         owners = self._saving_bases if self._has_files else (machine,)
         if machine._state is not None and not self._saving_bases:
-            return set(machine._state.names)
+            return {*machine._state.names, *machine._state.index_names}
         names = {name for owner in owners for base in owner.__mro__ for name in annotations_of(base)}
         # A class that saves itself may have annotations that cannot be evaluated.
         with suppress(Exception):

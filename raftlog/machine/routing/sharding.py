@@ -16,6 +16,7 @@ import msgspec
 from raftlog.machine.method import Call, Method
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.shard_key import NotShardable
+from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.machine.values.serialization import USER_ERRORS
@@ -159,7 +160,15 @@ def shard_rules(machine: type[StateMachine]) -> dict[str, str]:
 def why_not_shardable(machine: type[StateMachine]) -> str | None:
     """Return why a class cannot be sharded, or None."""
     problem = _find_missing_rule(machine)
-    return why_keys_move(machine, {}) if problem is None else f"{machine.name} cannot be sharded: {problem}"
+    return (
+        why_breaks_shards(machine, {}) if problem is None else f"{machine.name} cannot be sharded: {problem}"
+    )
+
+
+def why_breaks_shards(machine: type[StateMachine], recorded: Mapping[str, str]) -> str | None:
+    """Return why a class cannot run in shards that have the `recorded` rules, or None."""
+    saving = unwrapped_class(machine)._state
+    return (saving and saving.why_unfit_for_shards()) or why_keys_move(machine, recorded)
 
 
 def why_keys_move(machine: type[StateMachine], recorded: Mapping[str, str]) -> str | None:

@@ -70,6 +70,8 @@ class ClassState:
     """Whether attributes are stored by name, so that older and newer versions of the class can read the snapshot."""
     table_names: tuple[str, ...] = ()
     """The attributes that are a `Table`, and so may be larger than memory."""
+    index_names: tuple[str, ...] = ()
+    """The members of the class that are an `Index` of a table. They are not among `names`."""
 
     def __init__(self, owner: str, hints: Mapping[str, Any], keys: StoredKeys | None = None) -> None:
         """Build the encoders for the attribute types in `hints`. Raises MachineRefused if a type cannot be encoded."""
@@ -265,6 +267,10 @@ class ClassState:
     def encode_attribute(self, machine: object, name: str) -> bytes:
         """Encode one attribute, or the totals of a table. An attribute that is not set gives b""."""
         return self.encode_value(name, getattr(machine, name)) if hasattr(machine, name) else b""
+
+    def why_unfit_for_shards(self) -> str | None:
+        """Return which rule about the state no shard could enforce by itself, or None."""
+        return None
 
     def check_saves(self, machine: object) -> None:
         """Raise MachineRefused if an attribute is not annotated, or is not set."""

@@ -1,4 +1,4 @@
-"""The part of a state machine's page that lists its tables, and pages through one table by key."""
+"""The part of a state machine's page that lists its tables, and pages through one table by key or by an index."""
 
 import msgspec
 
@@ -33,11 +33,18 @@ async def show_tables(page: ConsolePage) -> None:
         for each, (rows, size) in found.sizes.items()
     ]
     page.table("Tables", ["Table", "Rows", "Size"], sizes)
-    if name not in found.sizes:
+    indexes = [
+        (page.link(each, table_name=each), str(index), format_size(index.size))
+        for each, index in found.indexes.items()
+    ]
+    if indexes:
+        page.table("Indexes", ["Index", "Sorts", "Size"], indexes)
+    if name not in found.sizes and name not in found.indexes:
         return
     kept = {"table_name": name, "table_prefix": prefix}
-    page.field("table_prefix", "Keys that begin with", keep={"table_name": name})
-    page.field("table_start", "Start at the key", keep=kept)
+    noun = "key" if name in found.sizes else "value"
+    page.field("table_prefix", f"{noun.title()}s that begin with", keep={"table_name": name})
+    page.field("table_start", f"Start at the {noun}", keep=kept)
     if found.problem:
         page.error(sentence(found.problem))
         return

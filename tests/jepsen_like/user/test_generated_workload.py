@@ -16,8 +16,9 @@ from jepsen_like.user import generated_workload, seed_runner, seeds
 from jepsen_like.user.client import SimulatedClient
 from jepsen_like.user.outcome import MAX_SEEDS_VARIABLE, SEED_VARIABLE
 from jepsen_like.user.seeds import DEFAULT_SEEDS, SeedBudget
-from raftlog import Context, IncompleteCheckWarning, Machine, command
+from raftlog import Context, Machine, command
 from raftlog.checks import float_rounding
+from raftlog.extend import IncompleteCheckWarning
 from tests.raftlog.checks import buggy_machines as m
 from tests.raftlog.checks.edge_case_machines import Shares
 from tests.support import ROOT

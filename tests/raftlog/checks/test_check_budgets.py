@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from raftlog import CheckFailed, IncompleteCheckWarning, Machine, check_machine, command, encode_call
+from raftlog import CheckFailed, Machine, check_machine, command, encode_call
 from raftlog.checks import determinism
 from raftlog.checks.command_log import CommandLog
 from raftlog.checks.detectors.timeout import StepCounter, TooManySteps
@@ -16,6 +16,7 @@ from raftlog.checks.generate import logs as log
 from raftlog.checks.generate.logs import GeneratedLog, generate_log
 from raftlog.checks.replay import apply_in_steps
 from raftlog.checks.replicas import Replicas
+from raftlog.extend import IncompleteCheckWarning
 from tests.raftlog.checks.buggy_machines import Till
 from tests.raftlog.checks.edge_case_machines import Ticks
 

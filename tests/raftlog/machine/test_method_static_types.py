@@ -8,7 +8,7 @@ from typing import Annotated, NamedTuple, assert_type
 
 from jepsen_like.user.client import SimulatedClient
 from jepsen_like.user.user_code import UserCode
-from raftlog import BlockingClient, ByKey, Client, Table, check_machine
+from raftlog import BlockingClient, ByKey, Client, Index, Table, check_machine
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.calls import decode_result, encode_call
 from raftlog.machine.errors import MachineError
@@ -146,6 +146,8 @@ class Shop(Machine):
     orders: Annotated[Table[str, Order], ByKey]
     lines: Table[tuple[str, int], float]
     seats: Table[Seat, str]
+    by_paid = Index[bool, str, Order]("orders", "paid")
+    by_number = Index[tuple[int, str], Seat, str]("seats", 1, 0, unique=True)
 
     def __init__(self) -> None:
         self.orders = Table()
@@ -182,6 +184,24 @@ def test_a_range_yields_whole_keys() -> None:
     assert_type(shop.lines.range(("a",), ("a", 9)), Iterator[tuple[tuple[str, int], float]])
     assert_type(shop.seats.range(prefix=("a",)), Iterator[tuple[Seat, str]])
     assert assert_type(dict(shop.lines.range(prefix=("a",))), dict[tuple[str, int], float]) == {("a", 1): 0.5}
+
+
+def test_an_index_has_the_types_of_its_values_keys_and_rows() -> None:
+    shop = Shop()
+    assert_type(shop.by_paid.find(True, after="a"), Iterator[tuple[str, Order]])
+    assert_type(shop.by_paid.range(True, after=(True, "a")), Iterator[tuple[str, Order]])
+    assert_type(shop.by_number.range(prefix=(1,), after=((1, "a"), Seat("a", 1))), Iterator[tuple[Seat, str]])
+    assert assert_type(shop.by_number.get((1, "a")), str | None) is None
+    assert assert_type(shop.by_number.key_of((1, "a")), Seat | None) is None
+    assert assert_type(shop.by_number.count_range((1,)), int) == shop.by_paid.count(True) == 0
+
+
+def wrong_searches_are_refused_by_the_type_checker(shop: Shop) -> None:
+    shop.by_paid.find("yes")  # type: ignore[arg-type]
+    shop.by_paid.find(True, after=1)  # type: ignore[arg-type]
+    shop.by_number.get((1,))  # type: ignore[arg-type]
+    shop.by_number.range(prefix=1)  # type: ignore[call-overload]
+    _ = "yes" in shop.by_paid  # type: ignore[operator]
 
 
 def wrong_keys_and_values_are_refused_by_the_type_checker(shop: Shop) -> None:

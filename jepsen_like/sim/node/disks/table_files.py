@@ -9,6 +9,7 @@ from typing import Literal
 from unittest.mock import patch
 
 from raftlog.machine.atomic import transaction
+from raftlog.machine.atomic.indexes import stored_index, upkeep
 from raftlog.machine.atomic.records import index_base, record_index, rows
 from raftlog.machine.atomic.records.record_file import RecordFile, TableFiles
 from raftlog.machine.atomic.store import Store, store_of
@@ -38,6 +39,8 @@ def small_buffers(counts: Counter[str], *, buffer_bytes: int = 300) -> Iterator[
         patch.multiple(table_watch, CHECK_SECONDS=5.0, MIN_CHECK_PAUSE=1.0),
         patch.object(preparer, "MIN_PREPARED_BYTES", buffer_bytes),
         patch.object(transaction, "SWEEP_BYTES", 2_000),
+        patch.object(stored_index, "RUN_BYTES", 2_000),
+        patch.object(upkeep, "MIN_EXPOSED", 1),
         patch.object(RecordFile, "read", count_and_read),
     ):
         yield
@@ -62,10 +65,8 @@ def damage_records(
     store: Store, how: Literal["flip", "lose"], is_spared: Callable[[RecordFile], bool] = lambda file: False
 ) -> int:
     """Flip a bit in every hundredth byte of each file, or cut off its second half. Return the number of files."""
-    tables = () if store.files.failure else store.tables.values()
-    files = [
-        file for table in tables for file in table.rows.view().index.files.values() if not is_spared(file)
-    ]
+    tables = () if store.files.failure else store.all_rows.values()
+    files = [file for each in tables for file in each.view().index.files.values() if not is_spared(file)]
     for file in files:
         content = bytearray(Path(file.path).read_bytes() if file.path else file._memory)
         if how == "lose":

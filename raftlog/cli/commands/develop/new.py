@@ -41,7 +41,7 @@ _OWN_NAMES = ("raftlog", "statemachines", "jepsen_like", "tests", "test", "pytes
 @json_option
 @click.pass_obj
 def command(invocation: Invocation, folder: Path) -> None:
-    """Write a project into the folder NAME: a store on a Table, its tests, and a pyproject.toml.
+    """Write a project into the folder NAME: a store on a Table with an Index, its tests, and a pyproject.toml.
 
     With `.` as NAME, the project is named after the working directory. No file is overwritten.
     """

@@ -26,7 +26,7 @@ from raftlog.deploy.old_code.stored_codes import ACCEPT_RESULTS, StoredCodes
 from raftlog.machine.guards.class_check import check_class
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.releases.call_history import signatures_in_force
-from raftlog.machine.routing.sharding import why_keys_move
+from raftlog.machine.routing.sharding import why_breaks_shards
 from raftlog.machine.state_machine import ApplyStopped, StateMachine
 from raftlog.machine.typed_machine import Machine
 from raftlog.machine.values.serialization import MachineRefused
@@ -120,7 +120,7 @@ class ReleaseCheck:
             if (
                 listed
                 and listed.shards
-                and (problem := why_keys_move(self._machine, dict(listed.shard_rules)))
+                and (problem := why_breaks_shards(self._machine, dict(listed.shard_rules)))
             ):
                 yield Finding(Severity.OBSTACLE, problem)
         codes = {copy.code for _, copy in self._copies}

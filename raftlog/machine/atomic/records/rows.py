@@ -146,6 +146,8 @@ class Rows:
         """Incremented by each change, which invalidates a running `scan`."""
         self.key_version = 0
         """Incremented when `put` adds or removes a key. Unlike `count`, it never returns to an earlier value."""
+        self.generation = 0
+        """Incremented whenever all rows are replaced."""
         self.on_key: Callable[[bytes, bool], None] | None = None
         """Called with each key that `put` adds or removes, and with whether the key now exists."""
         self.reads: Reads | None = None
@@ -156,6 +158,7 @@ class Rows:
 
     def _reset(self) -> None:
         self.changed_keys = None
+        self.generation += 1
         self.count = self.size = self._digest = self._buffered = 0
         self._changed = [Record(FIRST, END, 0, [], [])]
         self._removed: list[bytes] = []
@@ -193,6 +196,17 @@ class Rows:
             rows = zip(record.keys[part], record.values[part], strict=True)
             start, stop = (start, record.start) if reverse else (record.stop, stop)
             yield from reversed(list(rows)) if reverse else rows
+
+    def count_between(self, start: bytes, stop: bytes) -> int:
+        """Return the number of rows with `start <= key < stop`."""
+        if self.reads is not None:
+            self.reads.add_range([start, stop])
+        count = 0
+        while start < stop:
+            record = self._record_at(start)
+            count += bisect_left(record.keys, stop) - bisect_left(record.keys, start)
+            start = record.stop
+        return count
 
     def put(self, key: bytes, value: bytes | None) -> None:
         """Store a row, or remove it if the value is None."""

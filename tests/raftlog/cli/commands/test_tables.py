@@ -8,7 +8,7 @@ from typing import Annotated
 import pytest
 from pydantic import BaseModel, SecretStr
 
-from raftlog import ByKey, Client, Machine, Table, command
+from raftlog import ByKey, Client, Index, Machine, Table, command
 from raftlog.machine.atomic import paging
 from statemachines.counter import Counter
 from tests.support.processes import raftlog
@@ -27,6 +27,7 @@ class Logins(Machine):
     logins: Annotated[Table[tuple[str, Decimal], Login], ByKey]
     rates: Table[float, int]
     _pins: Table[str, str]
+    by_note = Index("logins", "note", 0)
 
     @command(shard_by="user")
     def add(self, user: str) -> None:
@@ -63,6 +64,12 @@ async def test_the_shell_lists_tables_and_rows(tmp_path, monkeypatch):
             await asyncio.gather(*(client.machine(name).call(Logins.add, user) for user in users))
             assert await keys(name, "logins", "--limit", "9") == expected
             assert await keys(name, "logins", "--start", "u03", "--stop", '["u05", 1.6]') == expected[3:6]
+            assert await keys(name, "by_note", "--prefix", NOTE[1:]) == []
+            assert (
+                await keys(name, "by_note", "--start", json.dumps([NOTE, "u03"]), "--limit", "9")
+                == expected[3:]
+            )
+        assert "logins by note, key[0]" in await cli("tables", "--machine", "many")
         assert await keys("many", "rates", "--limit", "1") == [0.5, 0.5, 1.5, 1.5]
         assert 0 < len(await keys("many.1", "logins")) < 20
         assert [(each["name"], each["rows"]) for each in (await listing("many"))["tables"]] == [

@@ -275,3 +275,27 @@ def test_sql_migrations_and_the_keys_of_a_split_state_machine_are_checked(tmp_pa
 
 def test_without_a_cluster_the_exit_code_says_so() -> None:
     assert raftlog("check-release", f"127.0.0.1:{reserve_ports(1)[0]}").code == 4
+
+
+UNIQUE = edited(
+    ("Event, Machine", "Event, Index, Machine"),
+    ("    names:", '    by_price = Index[int, str, Item]("items", "price", unique=True)\n    names:'),
+)
+
+
+@pytest.mark.slow
+def test_duplicates_in_a_snapshot_are_no_obstacle_once_they_are_corrected(tmp_path: Path) -> None:
+    with (cluster := Cluster(tmp_path)).running(SHOP):
+        for user, price in (("ada", 1), ("bob", 1), ("bob", 2)):
+            assert cluster.call("shop", "sell", user, f'{{"price": {price}}}').code == 0
+            if (user, price) == ("bob", 1):
+                succeed("snapshot", f"--node={cluster.address}")
+        report = cluster.check(UNIQUE, accepted="")
+    assert found(report, "shop", "obstacle") == found(report, "shop", "unchecked") == []
+
+
+@pytest.mark.slow
+def test_a_unique_index_is_rejected_for_duplicates_and_in_shards(cluster: Cluster) -> None:
+    report = cluster.check(UNIQUE)
+    assert "the keys 'ada', 'bob', 'eve' and 'joe'" in found(report, "shop", "obstacle")[0]
+    assert any("cannot see the rows of other shards" in each for each in found(report, "carts", "obstacle"))

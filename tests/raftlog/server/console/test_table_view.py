@@ -10,7 +10,7 @@ import aiohttp
 import pytest
 from pydantic import BaseModel, SecretStr
 
-from raftlog import ByKey, Client, Machine, Table, command
+from raftlog import ByKey, Client, Index, Machine, Table, command
 from tests.support.polling import until
 from tests.support.servers import HERE, member_of_all
 
@@ -26,6 +26,7 @@ class Login(BaseModel):
 class Logins(Machine):
     logins: Annotated[Table[str, Login], ByKey]
     _pins: Annotated[Table[str, str], ByKey]
+    by_note = Index[str, str, Login]("logins", "note")
 
     @command(shard_by="user")
     def add(self, user: str) -> None:
@@ -56,7 +57,7 @@ async def test_operators_see_sizes_rows_and_limits(tmp_path):
 
         async def rows(machine, **parameters):
             blocks = await view(machine, **{"table_name": "logins", **parameters})
-            [table] = [block for block in blocks if block.get("title") == "logins"]
+            [table] = [block for block in blocks if block.get("title") in ("logins", "by_note")]
             found = [[cell["text"] for cell in row] for row in table["rows"]]
             assert len(found) <= 50
             last = blocks[-1].get("cells", [{"text": ""}])[-1]
@@ -67,6 +68,7 @@ async def test_operators_see_sizes_rows_and_limits(tmp_path):
             await asyncio.gather(*(client.machine(name).call(Logins.add, user) for user in users))
         expected = [[user, MARKUP, "**********"] for user in users]
         assert await rows("one") == expected
+        assert await rows("one", table_name="by_note", table_prefix="<") == expected
         assert await rows("one", table_prefix="a", table_start="a05") == expected[5:60]
         shards = [await rows(f"many.{shard}") for shard in range(2)]
         assert sorted(shards[0] + shards[1]) == expected
