@@ -48,7 +48,7 @@ def test_a_reader_gets_what_the_page_promises(tmp_path, monkeypatch, page, outpu
 
 @pytest.mark.parametrize("page", PAGES + NOTES, ids=page_id)
 def test_links_between_the_pages_have_targets(page: Path) -> None:
-    text = page.read_text()
+    text = re.sub(r"```python\n.*?```", "", page.read_text(), flags=re.DOTALL)  # `Index[...](...)` is no link
     for target in re.findall(r"\]\(([^)]+)\)", text):
         if target.startswith("#"):
             assert target[1:] in anchors(page), f"{page.name} has no heading {target}"
