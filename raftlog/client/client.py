@@ -314,7 +314,7 @@ class Client(Calls):
             self._root._running_router,
             self._root._ordered_engine,
             deadline=self._deadline,
-            machine=self._machine,
+            machine=self._machine_number,
             version=self._version,
             name=self._route_name,
         )

@@ -1,4 +1,8 @@
-"""Finds the cluster of a program that names none: that of the running test, the environment's, or the project's."""
+"""Finds the cluster of a program that names none.
+
+The order is `RAFTLOG_TEST_CLUSTER`, then `RAFTLOG_NODES`, then the nearest `pyproject.toml` with `[tool.raftlog]`.
+Tests ignore `RAFTLOG_NODES` and the developer's own project, so that they cannot reach a real cluster.
+"""
 
 import os
 import shlex
@@ -113,7 +117,8 @@ def find_cluster() -> FoundCluster:
     """
     # In a test, nothing shows who has set `NODES_VARIABLE`: the application may load a `.env` file at any time.
     test_folders = _test_folders()
-    for variable in (TEST_CLUSTER_VARIABLE, NODES_VARIABLE)[: 2 if test_folders is None else 1]:
+    is_test = test_folders is not None
+    for variable in (TEST_CLUSTER_VARIABLE,) if is_test else (TEST_CLUSTER_VARIABLE, NODES_VARIABLE):
         if (named := os.environ.get(variable, "").strip()).startswith("{"):
             return msgspec.json.decode(named, type=FoundCluster)
         if named:

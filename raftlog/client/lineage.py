@@ -1,4 +1,4 @@
-"""`Lineage`, which carries event positions across the splits of a state machine.
+"""`Lineage`, which keeps a subscriber's position valid when a group (the parent) is split into shards (its children).
 
 Part i of a position with N parts stands for the keys of shard i of N, and its history names the group from which their
 events are read. A parent that is not read to its seal yet fills the parts of all its children.

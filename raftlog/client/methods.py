@@ -82,7 +82,8 @@ class Calls:
     ) -> None:
         """Bind the call options.
 
-        `name` selects a state machine; if empty, each call is routed by its method's class.
+        `name` selects a state machine, and so a group; if empty, each call is routed by its method's class. `machine`
+        is a number within that group: that of the user's state machine, or of a built-in table.
         """
         if (deadline := to_seconds(deadline)) <= 0:
             raise ValueError(f"the deadline must be more than 0 s, not {deadline} s")
@@ -93,7 +94,7 @@ class Calls:
         self._routes = routes
         self._deadline = deadline
         self._level = level
-        self._machine = machine
+        self._machine_number = machine
         self._version = version
         self._name = name
         self._route_name = name
@@ -130,7 +131,7 @@ class Calls:
             self._routes,
             deadline=self._deadline if deadline is None else deadline,
             level=self._level if level is None else level,
-            machine=self._machine if machine is None else machine,
+            machine=self._machine_number if machine is None else machine,
             version=self._version,
             name=self._route_name,
             idempotency_key=self._key if idempotency_key is None else idempotency_key,
@@ -185,7 +186,9 @@ class Calls:
             or (engine := self._routes().engine(self._route_name, spec, body)) is None
         ):
             return decode_result(method, await self._run(body, level, spec))
-        call, answer = engine.queue_call(body, level, self._deadline, self._machine, spec.version, spec)
+        call, answer = engine.queue_call(
+            body, level, self._deadline, self._machine_number, spec.version, spec
+        )
         try:
             result = await answer
         except asyncio.CancelledError:
@@ -254,7 +257,7 @@ class Calls:
     ) -> Awaitable[tuple[Result, Position]]:
         timeout = expires_at - _now()
         return engine.query_with_position(
-            body, self._query_level(), timeout, self._machine, version_of(query), query.call
+            body, self._query_level(), timeout, self._machine_number, version_of(query), query.call
         )
 
     async def call_all_shards(
@@ -433,7 +436,7 @@ class Calls:
         """Run one encoded call for a thread without an event loop, if possible without leaving that thread."""
         level = self._query_level() if method.is_query else COMMAND
         routes, expires_at = self._routes(), None
-        if isinstance(routes, Router) and self._machine == USER_MACHINE and not self._key:
+        if isinstance(routes, Router) and self._machine_number == USER_MACHINE and not self._key:
             route = partial(routes.engine, self._route_name, method, body)
             if (engine := route()) and (attempts := routes.blocking_attempts.get(engine)):
                 expires_at = engine.time + self._deadline
@@ -456,8 +459,8 @@ class Calls:
         self, method: Call | None, body: bytes, expires_at: float, *, all_shards: bool = False
     ) -> Engine | list[Engine] | Result:
         """Return the engine for a call, the engines of all shards, or a failed result if no group is found in time."""
-        routes, method = self._routes(), method if self._machine == USER_MACHINE else None
-        if self._machine == GROUPS and not self._route_name and isinstance(routes, Router):
+        routes, method = self._routes(), method if self._machine_number == USER_MACHINE else None
+        if self._machine_number == GROUPS and not self._route_name and isinstance(routes, Router):
             return routes.first  # group 0 serves the directory even after its state machine was split
         found = routes.engine(self._route_name, method, body) or await routes.find(
             self._route_name,
@@ -481,9 +484,9 @@ class Calls:
         version, timeout = self._version if method is None else method.version, expires_at - _now()
         if self._key and level is COMMAND:
             return engine.run_with_key(
-                self._key, body, timeout, self._machine, version, method, self._key_alias
+                self._key, body, timeout, self._machine_number, version, method, self._key_alias
             )
-        return engine.run_call(body, level, timeout, self._machine, version, method)
+        return engine.run_call(body, level, timeout, self._machine_number, version, method)
 
     async def _run(self, body: bytes, level: Level | None, method: Call | None) -> Result:
         """Run one encoded call as a span of the application's trace."""
@@ -516,6 +519,7 @@ class Calls:
         """Replace a command's failure with the result that its idempotency key got before a split, if there is one."""
         if not self._key or method is None or method.is_query or _now() >= expires_at:
             return result
+        # A split has left the outcome unknown. Routing the call again shows why it fits no shard.
         rejection = (
             await self._find_engines(method, body, expires_at) if result is SPLIT_MEANWHILE else result
         )
@@ -523,9 +527,10 @@ class Calls:
         if not isinstance(rejection, Result) or rejection.kind is not Kind.FAILED or rejection == WAS_SPLIT:
             return result
         if (stored := await self._probe(body, method, expires_at)) is None:
-            return result
+            return result  # there was no split
         if stored == NOT_RUN:
-            return rejection
+            return rejection  # the command has certainly not run
+        # A failed lookup must not turn an unknown outcome into a definite failure.
         return result if result is SPLIT_MEANWHILE and stored.kind is Kind.FAILED else stored
 
     async def _probe(self, body: bytes, method: Call, expires_at: float) -> Result | None:
@@ -539,7 +544,7 @@ class Calls:
                 self._key,
                 body,
                 expires_at - _now(),
-                self._machine,
+                self._machine_number,
                 method.version,
                 method,
                 self._key_alias,
@@ -560,7 +565,7 @@ class Calls:
         elif isinstance(found, Result):
             return [found] * len(bodies)
         else:
-            bulk = found.queue_bulk(bodies, level, expires_at, self._machine, method)
+            bulk = found.queue_bulk(bodies, level, expires_at, self._machine_number, method)
             try:
                 results = await bulk.answer
             except asyncio.CancelledError:
@@ -590,7 +595,7 @@ class Calls:
                 merged.append(position)
         pending = {
             engine: engine.queue_bulk(
-                [bodies[at] for at in positions], level, expires_at, self._machine, method
+                [bodies[at] for at in positions], level, expires_at, self._machine_number, method
             )
             for engine, positions in batches.items()
         }

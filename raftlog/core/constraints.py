@@ -1,4 +1,4 @@
-"""`Constraints`: what a driver asks of its core, for reasons that the core cannot see."""
+"""`Constraints`: the driver's demands on the Raft core, for reasons that the core cannot see, such as a deployment."""
 
 import msgspec
 

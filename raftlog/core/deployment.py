@@ -3,6 +3,13 @@
 Three kinds of no-op carry this. A *switch* names the code of all later entries. A *mark* makes replicas digest their
 state. A *record* follows a mark, and holds the digests on which the replicas agreed. Entries and messages name code
 by hashes, and never contain any. A fourth kind limits the size of tables, until the next such entry or switch.
+
+A replica whose node has other code than the last switch names is a *standby*. It votes and stores entries, while its
+*helper*, a subprocess, applies them with the code in force. In a *crossing*, standbys restore the state at a mark with
+their own class, and the switch follows. A *rehearsal* is a dry run of that restore.
+
+A code's *environment* (libraries, data files, release name) is part of its identity. *Surroundings* also cover Python
+and variables, and identify no code: they explain why digests differ.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -27,7 +34,7 @@ _TABLE_LIMIT: Final = b"table limit:"
 RELEASE: Final = "the release"
 """The item of an environment that holds the value of `--release`. It never belongs to a host."""
 FILE_PREFIX: Final = "the file "
-"""How the name of a data file begins in an environment. Items without an article are libraries."""
+"""How the name of a data file begins in an environment. A library's item is its bare name, such as `lxml`."""
 VERSION_PREFIX: Final = "the version of "
 EXTRAS_PREFIX: Final = "the extras of "
 BUILD_PREFIX: Final = "the build of "

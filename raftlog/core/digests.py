@@ -31,7 +31,7 @@ def have_same_results(first: int, second: int) -> bool:
 
 
 class Checkpoint(msgspec.Struct, frozen=True, array_like=True):
-    """The running digest (u64) of a state machine that has applied everything up to `index`."""
+    """The running digest (u64) of a state machine that has applied up to `index`. Not a backup's checkpoint."""
 
     index: Index
     digest: int

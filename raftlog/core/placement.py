@@ -1,4 +1,4 @@
-"""`Placement`, the record of which nodes store a group, and the reports from which placements are decided.
+"""`Placement`, which records the nodes that store a *placed* group, and the reports from which it is decided.
 
 A group without a placement is on every node. A placed group moves in three steps:
 

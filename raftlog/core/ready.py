@@ -1,22 +1,22 @@
 """`Ready`, the contract between the core and its driver, with the core's events and the results of its inputs.
 
-A `Ready` holds the effects of a batch of inputs. The driver must perform them as follows:
+A `Ready` holds the effects of a batch of inputs. The driver must start them in this order, and waits for none:
 
 1. Send `messages` at once.
 2. Pass `base`, `hard_state` and `entries`, in this order, to storage as one write. Writes must complete in order.
+   The write also stores the flags `impaired` (atomically with the hard state) and `fenced` (unless it is None).
+   `healed` clears the first flag, and an empty `fenced` clears the second.
 3. When that write and all earlier ones are synced, send `messages_after_sync`. If there was a write, call
    `Raft.storage_done` with its `hard_state` and the id of its last entry. A Ready that writes nothing counts as
    synced once all earlier writes are.
 4. Read the entries of each of `loads`, and pass them to `Raft.entries_loaded`.
 5. Restore the state machine from the snapshot `install` before applying anything else. On a fenced node, durably
-   delete every other snapshot of the group before the fence is lifted.
+   take the group's other snapshots out of use before the fence is lifted. The driver renames them to `*.bad`.
 6. Apply the entries in `apply`, in order and in batches of any size, and report progress with `Raft.applied`.
 7. Answer each of `reads` once the state machine has applied its index.
-8. Fetch the snapshot `fetch`, and call `Raft.snapshot_fetched` or `Raft.fetch_failed`.
-9. Write `impaired` together with the hard state. If `healed` is set, clear that mark in storage.
-10. If `fenced` is not None, store it in order with the writes. An empty string clears the mark.
-11. If `snapshot_wanted` is set, take a snapshot soon, for a peer that has lost its state.
-12. Report `events` to operators.
+8. If `snapshot_wanted` is set, take a snapshot soon, for a peer that has lost its state.
+9. Fetch the snapshot `fetch`, and call `Raft.snapshot_fetched` or `Raft.fetch_failed`.
+10. Report `events` to operators.
 
 The driver may start on the next Ready before the write of the previous one completes.
 """
@@ -98,7 +98,7 @@ class RoleChanged(msgspec.Struct, frozen=True):
 
 
 class PeerImpaired(msgspec.Struct, frozen=True):
-    """Event: the entries that a follower needs are compacted or damaged in the leader's log."""
+    """Event: a follower needs a snapshot, which is routine, or needs entries that are damaged in the leader's log."""
 
     peer: NodeId
     reason: str

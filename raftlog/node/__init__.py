@@ -1,8 +1,8 @@
 """The node: drives the Raft cores, and performs the disk, network and state machine work that they request.
 
-The path of a command: `Node.submit` queues the command, and `Replica.run_once` proposes the queued commands as one
-entry. The resulting `Ready` goes to the transport and to `LogWriter`, which syncs many Readies at once. When the
-entry is committed, `ApplyQueue` applies it, and `ProposalQueue` delivers each result to its caller.
+The path of a command: `Node.submit`, which is bound to `ClientRequests.submit`, queues the command. `Replica.run_once`
+proposes the queued commands as one entry. The resulting `Ready` goes to the transport and to `LogWriter`, which syncs
+many Readies at once. `ApplyQueue` applies the committed entry, and `ProposalQueue` delivers each result to its caller.
 
 - `node`, `replica`: what a process has once, and what it has once per group. Start here.
 - `setup`, `extension`: the arguments of a node, and the hooks of add-ons.

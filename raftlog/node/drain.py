@@ -55,9 +55,9 @@ class Drain:
         await self._take_last_snapshots()
 
     def _has_unbuilt_child(self, parent: Replica) -> bool:
-        """Return whether a released parent's log is this node's only copy of a child, which a salvage may need.
+        """Return whether a group was split, and its log is this node's only source for one of the new shards.
 
-        A snapshot of the parent has no keys, and would take the place of that log.
+        The split group (the parent) has dropped its keys, so its snapshot would replace a log that a salvage may need.
         """
         seal, first = parent.applier.seal, self._replicas.get(META_GROUP)
         if seal is None or not seal.is_released or first is None:

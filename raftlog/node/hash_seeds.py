@@ -1,4 +1,8 @@
-"""`HashSeeds`: the hash seed that a node runs with, and the seed that its cluster's log demands."""
+"""`HashSeeds`: the `PYTHONHASHSEED` that a node runs with, and the seed that its cluster's log demands.
+
+The seed decides the hashes of strings, and so the order of sets. Replicas share one seed, or a command that iterates
+over a set would make them diverge. Python reads the seed only at startup, so a node with another seed must restart.
+"""
 
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final, Protocol
@@ -55,7 +59,8 @@ class HashSeeds:
         seal = first.applier.seal
         is_free = first.membership.versions.level >= LOGS_SECRETS and (seal is None or seal.is_released)
         table = first.applier.tables.secrets
-        return is_free and not self.of_cluster and (not table.secret or bool(table.hash_seed))
+        has_declared_no_seed = bool(table.secret) and not table.hash_seed  # its leader had none to offer
+        return is_free and not self.of_cluster and not has_declared_no_seed
 
     def conditions(self) -> Iterator[Condition]:
         if self.awaits_restart:

@@ -1,4 +1,4 @@
-"""`LogWriter`: a node's group commit, which writes all Readies queued during the previous write with one sync.
+"""`LogWriter`: a node's group commit. One task writes the queued Readies, up to a size limit, with one sync.
 
 A `Ready` is the Raft core's output after an input: the entries and hard state to write, and the messages to send.
 """

@@ -4,7 +4,8 @@
 queued commands, requests read indexes, performs the core's `Ready`, and applies committed entries. `LogWriter`
 calls `Replica.on_durable` after each sync.
 
-`ReplicaState` owns the state, and says what the replica may do with it.
+`ReplicaState` owns the state, and says what the replica may do with it. `state.keeper` is the `CodeKeeper`, the hook
+through which deployments take over while the log names other code than the node's class. The default never does.
 """
 
 import asyncio
@@ -169,7 +170,7 @@ class Replica:
         """Whether the replica was removed or has failed. Queued writes may finish, but no new effect is performed."""
         self._leadership = self.raft.leadership
         """The core's leadership at the last run, to detect leader changes."""
-        self.watchers: dict[asyncio.Future[None], tuple[Index, NodeId | None]] = {}
+        self._change_waiters: dict[asyncio.Future[None], tuple[Index, NodeId | None]] = {}
         """Futures to resolve when (applied index, leader) differs from the stored pair. Each waiter removes its own."""
 
     def start(self) -> None:
@@ -235,11 +236,11 @@ class Replica:
     async def wait_for_change(self) -> None:
         """Wait until the replica applies an entry, gets or loses a leader, or is closed."""
         changed = asyncio.get_running_loop().create_future()
-        self.watchers[changed] = self.applied, self.raft.leader
+        self._change_waiters[changed] = self.applied, self.raft.leader
         try:
             await changed
         finally:
-            del self.watchers[changed]
+            del self._change_waiters[changed]
 
     async def wait_for_leader_change(self) -> None:
         """Wait until the replica's role, term or leader changes, or the replica is closed."""
@@ -302,8 +303,8 @@ class Replica:
             self._end_full_run(now)
         if self.proposals.feed.has_changes:
             self.proposals.feed.notify()
-        if self.watchers:
-            self._wake_watchers((self.applied, raft.leader))
+        if self._change_waiters:
+            self._wake_change_waiters((self.applied, raft.leader))
         if self.watches is not None:
             self.watches.wake()
         self._pause_end = raft.role.pause_end
@@ -311,10 +312,10 @@ class Replica:
             self.context.schedule_run_at(self._pause_end, now)
         return full
 
-    def _wake_watchers(self, present: tuple[Index, NodeId | None] | None) -> None:
-        for watcher, seen in self.watchers.items():
-            if seen != present and not watcher.done():
-                watcher.set_result(None)
+    def _wake_change_waiters(self, present: tuple[Index, NodeId | None] | None) -> None:
+        for waiter, seen in self._change_waiters.items():
+            if seen != present and not waiter.done():
+                waiter.set_result(None)
 
     def _start_full_run(self, now: Micros) -> None:
         """Do the work that elapsed time or a leader change has made due, before commands are proposed."""
@@ -367,7 +368,7 @@ class Replica:
 
     def close(self, reason: str = "this node is shutting down", retry_after: Micros = 0) -> None:
         """Answer all waiting callers with an error."""
-        self._wake_watchers(None)
+        self._wake_change_waiters(None)
         if self.watches is not None:
             self.watches.end()
         self.wake_leadership_watchers()

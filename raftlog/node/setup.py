@@ -1,4 +1,4 @@
-"""The groups of arguments with which a `Node` is created."""
+"""The structs that bundle the arguments of `Node`."""
 
 from collections.abc import Callable, Mapping
 from pathlib import Path

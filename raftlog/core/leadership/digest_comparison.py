@@ -38,18 +38,21 @@ class DigestComparison:
     quorum then decides which state is right; the leader counts as one voter. If all voters have reported and no quorum
     agrees, the leader's state wins, since that state has produced the acknowledged results.
 
+    `outranked` names the followers with another Python, or other libraries, variables or data files, than a leader
+    whose state a quorum has confirmed (`Constraints.other_surroundings`). They alone cannot overrule that leader.
+
     Invariants: a follower's `differs` and `mismatch` lie beyond its `agreed`; an index is disputed only while a
     follower differs.
     """
 
-    __slots__ = ("_followers", "_node", "_pause", "_paused_until", "_repairs", "disputed")
+    __slots__ = ("_followers", "_has_verdicts", "_node", "_pause", "_paused_until", "disputed")
 
     def __init__(self, node: NodeId) -> None:
         self._node = node
         self._followers: dict[NodeId, PeerDigests] = {}
         self.disputed: Index | None = None
         """The index at which all followers must report their digests, or None if no follower differs."""
-        self._repairs = False
+        self._has_verdicts = False
         """Whether verdicts were issued, and the pause after them has yet to end."""
         self._pause: Micros = 0
         self._paused_until: Micros = 0
@@ -140,7 +143,7 @@ class DigestComparison:
     def is_overruled(self, quorum: Quorum, own: Digests, outranked: frozenset[NodeId] = frozenset()) -> bool:
         """Return whether a quorum shares a digest that differs from the leader's, whose state is then wrong.
 
-        A quorum of only `outranked` followers proves nothing: their surroundings explain the difference.
+        A quorum of only `outranked` followers proves nothing: what they run on explains the difference.
         """
         return not self._dissenting_quorum(quorum, own) <= outranked
 
@@ -161,21 +164,25 @@ class DigestComparison:
         A class may diverge in every command. So each round of repairs is followed by a pause, which begins once no
         follower `is_repairing`, and the next round needs new reports from all voters.
         """
-        if self._repairs:
+        if self._has_verdicts:
             if is_repairing:
                 self._paused_until = now + self._pause
             elif now >= self._paused_until:
-                self._followers = {node: PeerDigests(each.agreed) for node, each in self._followers.items()}
-                self._repairs, self.disputed = False, None
+                self._followers = {
+                    node: PeerDigests(agreed=each.agreed) for node, each in self._followers.items()
+                }
+                self._has_verdicts, self.disputed = False, None
             return False
         if not self._no_quorum_agrees(quorum, own):
             return False
         has_recurred = now < self._paused_until + _MAX_PAUSE
-        self._pause = min(max(_FIRST_PAUSE, 2 * self._pause * has_recurred), _MAX_PAUSE)
-        self._repairs, self._paused_until = True, now + self._pause
+        self._pause = min(max(_FIRST_PAUSE, 2 * self._pause), _MAX_PAUSE) if has_recurred else _FIRST_PAUSE
+        self._has_verdicts, self._paused_until = True, now + self._pause
         for follower in self._followers.values():
             if follower.differs is not None:
-                follower.verdict = StateVerdict(follower.agreed + 1, follower.newest_mismatch, (), False)
+                follower.verdict = StateVerdict(
+                    follower.agreed + 1, follower.newest_mismatch, parts=(), by_quorum=False
+                )
         return True
 
     def _no_quorum_agrees(self, quorum: Quorum, own: Digests) -> bool:
@@ -196,7 +203,7 @@ class DigestComparison:
     @property
     def has_verdicts(self) -> bool:
         """Whether the followers were told to adopt the leader's state, and the pause after that has yet to end."""
-        return self._repairs
+        return self._has_verdicts
 
     def verdict(self, peer: NodeId) -> StateVerdict | None:
         """Return the verdict to send to a follower, if there is one."""

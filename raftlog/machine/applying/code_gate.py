@@ -1,4 +1,4 @@
-"""`CodeGate`, which follows the deployments and marks in a log, and refuses what a state must not apply."""
+"""`CodeGate`, which stops applying if the log names other code than the node's, or digests that the state lacks."""
 
 import sys
 from collections.abc import Callable

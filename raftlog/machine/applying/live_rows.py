@@ -1,4 +1,4 @@
-"""Rewrites a snapshot without the files of its tables, which also hold rows that were changed or removed."""
+"""Rewrites a snapshot with only the live rows of the user's tables, whose files also hold changed and removed rows."""
 
 from collections.abc import Iterable, Iterator
 from itertools import chain

@@ -1,4 +1,4 @@
-"""`Sealing`, which carries out the changes of a group's seal (`raftlog.machine.seal`)."""
+"""`Sealing`, which freezes a group's state for a split, and later unfreezes or drops it (`raftlog.machine.seal`)."""
 
 from dataclasses import dataclass
 

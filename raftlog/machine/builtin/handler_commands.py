@@ -1,4 +1,4 @@
-"""`HandlerCommands`, which recognizes a handler's command that an attempt under another release has run.
+"""`HandlerCommands`, which deduplicates the commands of an event handler that is retried under another release.
 
 The idempotency key of such a command hashes the encoded call. A release that adds, removes or converts an argument, or
 renames the command, changes that encoding. So the table also keeps the calls of each handler's latest event, and the

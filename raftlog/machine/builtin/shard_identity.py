@@ -1,4 +1,4 @@
-"""`ShardIdentity`, the built-in table through which a shard learns its numbers.
+"""`ShardIdentity`, the built-in table through which a group learns which shard of how many it is.
 
 The list of groups is not part of a shard's log, so no command may read it. A shard's leader therefore writes the
 numbers to the log before its first command (`raftlog.node.calls.shard_declaration`).

@@ -1,5 +1,6 @@
 """Rejects a class with a handler that its nodes would not run, because the class's code does not import its module.
 
+A *handler* is an async function, marked `@handler`, that the cluster runs for the events of a state machine.
 A node imports only the module of the class, and a deployment holds only what that module imports. A handler elsewhere
 may still be known to the present process, as in a test, or only show in the project's files. Importing such a file
 would be a guess: it may be a script, or unused on purpose.
@@ -41,11 +42,13 @@ def check_handler_modules(machine: type[StateMachine]) -> None:
     modules = always_imported(machine) if machine.emits else {}
     if not any(modules.values()):
         return
+    # Handlers that this process has imported, but that the class's code does not import.
     known = handlers_of(machine)
     for each in known.values():
         module = each.function.__module__
         if sys.modules.get(module) not in modules and not _may_import(machine, module):
             raise MachineRefused(_describe(machine, each.name, module))
+    # Handlers in the project's files that nothing has imported.
     functions = {getattr(each.function, "__name__", "") for each in known.values()}
     for file in _files_with_handlers(machine):
         for function, line in file.handlers_of(machine):

@@ -1,4 +1,4 @@
-"""Finds the part of a user's class that its identity does not cover, because no loader has that part's code."""
+"""Finds the code of a user's class that cannot be fingerprinted, so that a change to that code would go unnoticed."""
 
 import inspect
 from contextlib import suppress

@@ -1,4 +1,4 @@
-"""Finds data whose bytes survive a change of code while their meaning does not.
+"""Finds stored data that changed code would decode without an error, but with another meaning.
 
 The bytes omit two things:
 

@@ -1,1 +1,1 @@
-"""Keeps calls, results, timers and events whole when their writer and their reader have different classes."""
+"""Prevents data loss in calls, results, timers and events whose writer and reader run different releases of a class."""

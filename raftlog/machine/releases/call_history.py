@@ -1,4 +1,4 @@
-"""Remembers what deployments have changed in calls, which old callers may still send, and in outputs.
+"""Records how each release of a class has changed its calls and outputs, because old callers may still use them.
 
 Nothing else tells a removed field from a field that is yet to be deployed. Each switch carries the history on, in its
 `StoredNames`. Going back to an earlier code undoes the removals since, so that the fields of the withdrawn code count

@@ -1,4 +1,4 @@
-"""Keeps a call whole when its caller's class differs from the class that runs it.
+"""Compares the method signatures of a caller's class with those of the running class, so that no argument is lost.
 
 A *signature* is a hash of a method's `Layout`. A caller declares the signature of each method that it calls, once per
 frame. If the class that will run the call has the same signature, nothing else happens. Otherwise the node rejects the

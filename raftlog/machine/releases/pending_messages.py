@@ -1,4 +1,4 @@
-"""Finds the timers and events of a predecessor that its successor would misread.
+"""Finds the pending timers and events of a class's earlier version that its next version would misread.
 
 A migration converts the state. It does not rewrite pending timers, and the newest class's handlers get the events that
 a predecessor emits until the migration runs.

@@ -1,4 +1,4 @@
-"""How a state machine's state divides between the children of a split.
+"""How a state machine's state is divided between the new shards (the *children*) when its group is split.
 
 A class marks each saved attribute `ByKey` or `Copied`, or defines the hook `keep_keys(self, owns)`. The marks are
 applied first, so a hook can recompute a total from a marked dict. A hook is responsible for the unmarked state of its

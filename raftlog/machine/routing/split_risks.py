@@ -1,4 +1,4 @@
-"""What a split would break: the findings of a trial, and the risks that a call's arguments show without any state."""
+"""Describes what splitting a state machine into shards would break, from a trial or from a call's arguments."""
 
 from collections.abc import Iterable
 from functools import cache

@@ -1,4 +1,4 @@
-"""Routes a call from a split group to the child that has its keys. Clients and nodes use the same functions."""
+"""Routes a call for a group that was split to the new shard (the *child*) that has its keys, in clients and nodes."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,7 @@
-"""When to repeat work that is done ahead of a pause, and that costs what has changed since the last round."""
+"""Paces the rounds in which a node prepares a deployment or a split, so that the group's final pause is short.
+
+A round usually costs only as much as has changed since the previous round.
+"""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""`TableWatch`: follows a replica's state, for its failures, its sizes and its replaced files."""
+"""`TableWatch`: monitors a state that is kept in files, for read failures, its size, and replaced files to delete."""
 
 from collections.abc import Iterator
 from typing import Final

@@ -1,4 +1,4 @@
-"""`HandlerGate`: what a leader does so that no event misses its handler, and no backlog grows without bound."""
+"""`HandlerGate`: a leader's checks that each event reaches the user's `@handler` functions, with a bounded backlog."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final

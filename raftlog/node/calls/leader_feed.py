@@ -1,4 +1,4 @@
-"""`LeaderFeed`: keeps the `LeaderView` of a replica's state machine up to date."""
+"""`LeaderFeed`: updates a state machine's `LeaderView`, through which queries see unapplied commands."""
 
 import math
 from collections.abc import Sequence

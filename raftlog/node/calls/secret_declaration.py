@@ -1,4 +1,8 @@
-"""When a leader writes a new secret and the cluster's hash seed to its group's log: `SecretDeclaration`."""
+"""`SecretDeclaration`: the command with which a leader gives all replicas the same secret and Python hash seed.
+
+Commands derive their random values from the secret, so replicas agree on values that no client can predict.
+`raftlog.node.hash_seeds` explains the seed.
+"""
 
 from typing import Final
 
@@ -32,9 +36,9 @@ class SecretDeclaration:
         self._seeds = context.hash_seeds
         self._raft = raft
         self._applier = applier
-        self._is_users = bool(applier.gate.code.id)
-        self._is_first = raft.state.group == META_GROUP
-        self.may_be_due = self._is_users or self._is_first
+        self._has_user_class = bool(applier.gate.code.id)
+        self._is_group_0 = raft.state.group == META_GROUP
+        self.may_be_due = self._has_user_class or self._is_group_0
         """False if this group never needs a declaration."""
         self.declared_in: Term = 0
         """The last term in which this node has proposed `due_declaration`."""
@@ -51,11 +55,13 @@ class SecretDeclaration:
             self.declared_in = 0  # the seal may have rejected the declaration, and may be lifted
             return None
         is_new_term = self.declared_in != state.term
+        # Declare a missing seed once per term, as soon as this node has a seed to offer.
         lacks_seed = not table.hash_seed and (is_new_term or not self._has_seed) and self._offers_seed
-        if self._is_users and seal is None:
+        if self._has_user_class and seal is None:
             is_due = is_new_term or lacks_seed
-        else:
-            is_due = self._is_first and ((is_new_term and not table.secret) or lacks_seed) and self._is_needed
+        else:  # no user's commands run here, but group 0 still chooses the seed for the other groups
+            lacks_secret = is_new_term and not table.secret
+            is_due = self._is_group_0 and (lacks_secret or lacks_seed) and self._cluster_has_user_class
         if not is_due:
             return None
         self.declared_in, self._has_seed = 0, lacks_seed
@@ -71,28 +77,29 @@ class SecretDeclaration:
         A group of an earlier release goes on as before, so that its nodes can restart one at a time.
         """
         seeds = self._seeds
-        if self._is_first or not (self._is_users and seeds.may_restart):
+        if self._is_group_0 or not (self._has_user_class and seeds.may_restart):
             return False
         if self._applier.tables.secrets.hash_seed or self._offers_seed:
             return False
         own = self._context.wal.listed.find(self._raft.state.group)
-        is_new = own is not None and own.membership.versions.level >= LOGS_SECRETS and _is_users(own.spec)
+        is_new = (
+            own is not None and own.membership.versions.level >= LOGS_SECRETS and _names_user_class(own.spec)
+        )
         return is_new and (seeds.awaits_restart or seeds.is_choice_due)
 
     @property
     def _offers_seed(self) -> bool:
         seeds = self._seeds
-        if self._is_first:
+        if self._is_group_0:
             return seeds.may_restart or bool(seeds.own)
         return seeds.of_cluster == seeds.own != 0
 
     @property
-    def _is_needed(self) -> bool:
-        """Whether some group of the cluster has a user's class."""
+    def _cluster_has_user_class(self) -> bool:
         if (listed := self._context.wal.listed) is not self._searched[0]:
-            self._searched = listed, any(_is_users(group.spec) for group in listed.groups)
-        return self._is_users or self._searched[1]
+            self._searched = listed, any(_names_user_class(group.spec) for group in listed.groups)
+        return self._has_user_class or self._searched[1]
 
 
-def _is_users(spec: str) -> bool:
+def _names_user_class(spec: str) -> bool:
     return spec.partition(".")[0] not in BUNDLED

@@ -1,4 +1,4 @@
-"""When a shard's leader writes the shard's numbers to the log: `NumbersDeclaration` and `ShardDeclaration`."""
+"""The commands with which a shard's leader logs which shard of how many its group is, so that commands can know."""
 
 from collections.abc import Callable
 

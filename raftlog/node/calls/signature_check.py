@@ -1,4 +1,4 @@
-"""`SignatureCheck`: lets a call run only under a class that keeps all that its caller has sent."""
+"""`SignatureCheck`: rejects a call if the running class would lose arguments that the caller's class has sent."""
 
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,4 +1,4 @@
-"""Compares a replay with what applying has produced before.
+"""Checks that replaying the log after a restart reproduces the results that the node has recorded.
 
 - `expected_results`: compares a replay with the records, and describes the first difference.
 - `digest_budget`: the share of time that digests of the state get.

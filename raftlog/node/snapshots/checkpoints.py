@@ -1,4 +1,8 @@
-"""`CheckpointQueue`: the states that were captured at checkpoints, until backups have their snapshots."""
+"""`CheckpointQueue`: holds the states that were captured for a backup of related groups, until they are written.
+
+A *checkpoint* here is the entry after which a group's state matches the states of those groups (`HasCheckpoints`). It
+is unrelated to the core's `Checkpoint`, which is a digest.
+"""
 
 from collections import deque
 from typing import NamedTuple

@@ -61,7 +61,7 @@ class Compactor:
             self._group, keep_count, now=now, also=self._unarchived_start
         )
         if self._space.pressure.is_short:
-            await self._context.wal.snapshots.remove_unlisted(even_the_last=True)
+            await self._context.wal.snapshots.remove_unlisted(even_without_snapshots=True)
         self.has_leftovers = False
         await self._space.keep_spares()
         try:
@@ -76,18 +76,6 @@ class Compactor:
             self._raft.compact(index, log_time, self._context.clock.monotonic())
             self._context.schedule_full_run()
         return True
-
-    @property
-    def _unarchived_start(self) -> Manifest | None:
-        """The first snapshot of a split's child, while an archive lacks the child and the log follows that snapshot."""
-        wal = self._context.wal
-        if (
-            (first := wal.first_snapshot(self._group)) is None
-            or wal.full
-            or self._context.log_needed_after(self._group) != 0
-        ):
-            return None
-        return first if self._raft.state.log.first == first.meta.last.index + 1 else None
 
     @property
     def _known_snapshots(self) -> tuple[Manifest, ...]:
@@ -135,3 +123,17 @@ class Compactor:
     async def _log_time(self, index: Index) -> Micros:
         (entry,) = await self._context.wal.read(self._group, index, index, max_bytes=1)
         return entry.log_time
+
+    # -- only for add-ons: archives of split groups
+
+    @property
+    def _unarchived_start(self) -> Manifest | None:
+        """The first snapshot of a split's child, while an archive lacks the child and the log follows that snapshot."""
+        wal = self._context.wal
+        if (
+            (first := wal.first_snapshot(self._group)) is None
+            or wal.full
+            or self._context.log_needed_after(self._group) != 0
+        ):
+            return None
+        return first if self._raft.state.log.first == first.meta.last.index + 1 else None

@@ -29,25 +29,31 @@ class DiskPressure:
     def __init__(self, interval_bytes: int) -> None:
         """`interval_bytes` is how much is written between two snapshots while there is space."""
         self._interval_bytes = interval_bytes
-        self._free = self._needed = self._copied_bytes = 0
+        self._free = 0
+        self._needed = 0
+        """The space for further writes: three intervals, but at most eight times the size of the tables."""
+        self._snapshot_bytes = 0
+        """The space for the next snapshots' copies of the states. 0 for tables, whose snapshots link their files."""
 
     def update(self, free: int | None, table_bytes: int) -> None:
         """Note the free space, if it is known, and the size of the tables."""
         self._free = free or 0
         self._needed = 0 if free is None else min(3 * self._interval_bytes, 8 * table_bytes)
-        self._copied_bytes = 0
+        self._snapshot_bytes = 0
 
     def follow(self, budget: LogBudget) -> None:
         """Like `update`, for a group without tables."""
-        self._free, self._needed, self._copied_bytes = budget.free, 3 * self._interval_bytes, budget.needed
+        self._free, self._needed, self._snapshot_bytes = budget.free, 3 * self._interval_bytes, budget.needed
 
     @property
     def is_short(self) -> bool:
-        return self._free < self._needed + self._copied_bytes
+        """Whether the free space is below the full reserve, for further writes and for snapshots."""
+        return self._free < self._needed + self._snapshot_bytes
 
     @property
     def is_nearly_full(self) -> bool:
-        return self._free < self._needed // 4 + self._copied_bytes // 2
+        """Whether not even a quarter of the reserve for writes and half of that for snapshots is free."""
+        return self._free < self._needed // 4 + self._snapshot_bytes // 2
 
     def has_space_for(self, size: int) -> bool:
         """Return whether so many dispensable bytes fit, with a margin for the writes since the last measurement."""
@@ -55,7 +61,7 @@ class DiskPressure:
 
     @property
     def interval_bytes(self) -> int:
-        """How much the tables may write before the next snapshot."""
+        """How much the tables may write before the next snapshot: a third of the free space, if that is short."""
         if not self.is_short:
             return self._interval_bytes
         return min(self._interval_bytes, max(_MIN_INTERVAL_BYTES, self._free // 3))

@@ -1,4 +1,4 @@
-"""Copies a placed group's retained events along with a snapshot, so that the events survive the moves of all replicas.
+"""Copies a group's retained events along with a snapshot, so that they survive when the group moves to other nodes.
 
 The events are durable before the fetched snapshot is, so a replica that crashes cannot start with the snapshot alone.
 A peer provides no events that it would withhold from subscribers as unconfirmed or fenced.

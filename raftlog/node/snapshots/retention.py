@@ -18,7 +18,7 @@ class Retention(msgspec.Struct, metaclass=TakesDurations, frozen=True, kw_only=T
     `keep_age`. The log always reaches back to the previous snapshot, in case the newest is damaged. Entries that a
     connected follower or an archive needs are kept too. Once the log reaches `most_bytes`, only the entries after
     the previous snapshot are kept. An idle group drops its old entries after `age`, because groups share segment
-    files.
+    files. A node that is short of disk space keeps only the newest snapshot, and the log need not reach further.
 
     Pass an age as a `timedelta`. The field holds microseconds.
 

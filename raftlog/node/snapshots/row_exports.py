@@ -1,4 +1,4 @@
-"""`RowExports`: the copies of a group's snapshots with only the live rows of its tables, for backups and archives."""
+"""`RowExports`: copies of snapshots with only the live rows of the user's tables, for backups and archives."""
 
 import asyncio
 from collections.abc import Callable

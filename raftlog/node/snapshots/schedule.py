@@ -234,13 +234,6 @@ class SnapshotSchedule:
             self._context.start_background(work)
             await self.wait_until_idle()
 
-    def adopt(self, manifest: Manifest) -> None:
-        """Report a durable snapshot that a standby has stored."""
-        now = self._context.clock.monotonic()
-        self._count_from(manifest.meta.last.index, now)
-        self._raft.snapshot_taken(manifest.meta.last, now)
-        self._context.start_background(self.compact())
-
     def _count_from(self, index: Index, now: Micros) -> None:
         self.compactor.previous_start, self._since = self._since.index, SinceSnapshot(index, now)
 
@@ -274,34 +267,6 @@ class SnapshotSchedule:
             is_long = last - state.snapshot.index > min(factor * retention.entries, fitting)
             self._long_after = state.snapshot if is_long else None
         return self._long_after == state.snapshot
-
-    def request_export(self) -> None:
-        """Export the state as soon as possible: write a snapshot that neither this node nor a peer starts from."""
-        self._export_requested = True
-
-    def begin_export(
-        self, now: Micros, earlier_state: tuple[Index, int] | None
-    ) -> Coroutine[object, object, object] | None:
-        """Start a requested export like `begin_snapshot`. Return None if no export is due."""
-        if not self._export_requested or self._busy or now < self._not_before:
-            return None
-        self._export_requested = False
-        maker = self._choose_maker(self._current_point(earlier_state, is_export=True), now)
-        return None if maker is None else self._begin(maker, is_export=True)
-
-    def begin_copy(self, now: Micros) -> Coroutine[object, object, object] | None:
-        """Start an export of live rows. Return None if none is due."""
-        if self._busy or (source := self.row_exports.pop_due(now)) is None:
-            return None
-        write = partial(self.row_exports.write, source, self._count_bytes)
-        return self._begin(write, is_export=True, is_copy=True)
-
-    def capture_checkpoint(self, now: Micros) -> None:
-        """Capture the state, which is at a checkpoint, and write it after the snapshot in progress."""
-        entry = self.checkpoints.remember_last()
-        if maker := self._choose_maker(self._current_point(None, members_at=entry), now):
-            self.checkpoints.captured.append(CapturedCheckpoint(entry, self._applier.dropped_bytes, maker))
-            self._context.schedule_full_run()
 
     @property
     def is_writing(self) -> bool:
@@ -453,16 +418,6 @@ class SnapshotSchedule:
         else:
             self._count_from(index, now)
         return self._begin(maker)
-
-    def _begin_checkpoint(
-        self, captured: CapturedCheckpoint, now: Micros
-    ) -> Coroutine[object, object, object] | None:
-        if captured.entry <= self._raft.state.snapshot.index:  # the entry was applied again
-            return None
-        self._dropped.append(captured.dropped_bytes)
-        self.checkpoints.writing = captured.entry
-        self._count_from(captured.entry, now)
-        return self._begin(captured.maker)
 
     def _begin(
         self, maker: SnapshotMaker, *, is_export: bool = False, is_copy: bool = False
@@ -714,6 +669,53 @@ class SnapshotSchedule:
     def awaits_spares(self, manifest: Manifest) -> bool:
         """Return whether the work on a snapshot goes on, because its files have yet to get their second copies."""
         return self._busy and self.space.lacks_spares(manifest)
+
+    # -- only for add-ons: the snapshots of standbys, and the exports and checkpoints of backups
+
+    def adopt(self, manifest: Manifest) -> None:
+        """Report a durable snapshot that a standby has stored."""
+        now = self._context.clock.monotonic()
+        self._count_from(manifest.meta.last.index, now)
+        self._raft.snapshot_taken(manifest.meta.last, now)
+        self._context.start_background(self.compact())
+
+    def request_export(self) -> None:
+        """Export the state as soon as possible: write a snapshot that neither this node nor a peer starts from."""
+        self._export_requested = True
+
+    def begin_export(
+        self, now: Micros, earlier_state: tuple[Index, int] | None
+    ) -> Coroutine[object, object, object] | None:
+        """Start a requested export like `begin_snapshot`. Return None if no export is due."""
+        if not self._export_requested or self._busy or now < self._not_before:
+            return None
+        self._export_requested = False
+        maker = self._choose_maker(self._current_point(earlier_state, is_export=True), now)
+        return None if maker is None else self._begin(maker, is_export=True)
+
+    def begin_copy(self, now: Micros) -> Coroutine[object, object, object] | None:
+        """Start an export of live rows. Return None if none is due."""
+        if self._busy or (source := self.row_exports.pop_due(now)) is None:
+            return None
+        write = partial(self.row_exports.write, source, self._count_bytes)
+        return self._begin(write, is_export=True, is_copy=True)
+
+    def capture_checkpoint(self, now: Micros) -> None:
+        """Capture the state, which is at a checkpoint, and write it after the snapshot in progress."""
+        entry = self.checkpoints.remember_last()
+        if maker := self._choose_maker(self._current_point(None, members_at=entry), now):
+            self.checkpoints.captured.append(CapturedCheckpoint(entry, self._applier.dropped_bytes, maker))
+            self._context.schedule_full_run()
+
+    def _begin_checkpoint(
+        self, captured: CapturedCheckpoint, now: Micros
+    ) -> Coroutine[object, object, object] | None:
+        if captured.entry <= self._raft.state.snapshot.index:  # the entry was applied again
+            return None
+        self._dropped.append(captured.dropped_bytes)
+        self.checkpoints.writing = captured.entry
+        self._count_from(captured.entry, now)
+        return self._begin(captured.maker)
 
 
 def _lineage(machine: type[StateMachine] | None) -> Iterator[type[StateMachine]]:

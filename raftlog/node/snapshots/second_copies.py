@@ -1,4 +1,4 @@
-"""`SecondCopies`: decides whether a node keeps second copies of the files of a group's tables."""
+"""`SecondCopies`: decides whether a node duplicates the files of a user's tables, to repair damage without a peer."""
 
 from raftlog.core.ids import GroupId
 from raftlog.core.raft import Raft

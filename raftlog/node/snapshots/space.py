@@ -1,4 +1,4 @@
-"""`GroupSpace`: measures the disk space that a group's tables or log need until the next snapshot."""
+"""`GroupSpace`: measures the disk space that a group's log or its user's tables need until the next snapshot."""
 
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -1,4 +1,4 @@
-"""`LevelGate`: the one way from the data of an old release to a group that serves.
+"""`LevelGate`: keeps a group with data of an old release from serving until its feature level has been raised.
 
 An offline migration would be unsafe, because a node alone cannot know whether the tail of its log is committed. So a
 group below `OLDEST_LEVEL` elects a leader, commits and applies its tail under the old rules, and raises its level

@@ -2,6 +2,7 @@
 
 Each replica has one `Quarantine`. It becomes active after an entry that raised an undeclared exception on this node,
 and possibly on no other. If the others have raised it too, that lasts about one round trip (`Raft.confirm_applied`).
+Storage uses the word for something else: to quarantine a file is to rename it to `*.bad`.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""`ReplayCheck`: a replay reproduces what was acknowledged, or the replica does not serve.
+"""`ReplayCheck`: stops a restarted replica from serving if its replay differs from the results that it has recorded.
 
 A new release, Python, library, environment variable or data file can change what old commands do, on all nodes at
 once. Comparing replicas cannot notice that, so each replica also compares itself with its own past.

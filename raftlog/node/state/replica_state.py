@@ -1,4 +1,4 @@
-"""`ReplicaState`: owns the state of one replica, and decides its standing."""
+"""`ReplicaState`: applies, verifies, saves and replaces one replica's state, and decides what it may be used for."""
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence

@@ -121,21 +121,6 @@ class StateRestorer:
         self._snapshot_schedule.abort()
         self._context.start_background(self._install(manifest, self._attempt))
 
-    def take_over(self, manifest: Manifest, state: RestoredState | None) -> None:
-        """Go on from a snapshot of other code, after which the log has a switch to the node's own code."""
-        self._attempt += 1
-        self._wait_for(manifest)
-        if state is not None:
-            self._context.restored_states[manifest.id, self._apply_queue.applier.class_versions.make] = state
-        self._context.start_background(self._restore(manifest, self._attempt, of_any_code=True))
-
-    def replace_damaged(self, manifest: Manifest, damage: Exception) -> None:
-        """Set aside a snapshot that a standby has found damaged, and begin again."""
-        self._on_event(f"the snapshot at {manifest.meta.last} is damaged: {damage}", {"group": self._group})
-        self._attempt += 1
-        self._wait_for(manifest)
-        self._context.start_background(self._use_another_snapshot(manifest, self._attempt))
-
     def _wait_for(self, manifest: Manifest) -> None:
         self.keeper.stop_standing_by()
         self._marks.on_replaced()
@@ -231,10 +216,6 @@ class StateRestorer:
         elif rebuilt is not None:
             access_to(rebuilt.machine).release()
         self._context.schedule_full_run()
-
-    def _check_code(self, head: SnapshotHead) -> None:
-        if (code := self.keeper.foreign_code(head.deployment)) is not None:
-            raise _OfOtherCode(code, head.deployment)
 
     async def _check_shared(self, manifest: Manifest, attempt: int) -> None:
         """Verify the checksums of the files that the state shares with its snapshot, which restoring only linked."""
@@ -399,6 +380,27 @@ class StateRestorer:
         if attempt == self._attempt:
             self._snapshot_schedule.request()
             self.begin()
+
+    # -- only for deployments: snapshots of other code than the node's class
+
+    def take_over(self, manifest: Manifest, state: RestoredState | None) -> None:
+        """Go on from a snapshot of other code, after which the log has a switch to the node's own code."""
+        self._attempt += 1
+        self._wait_for(manifest)
+        if state is not None:
+            self._context.restored_states[manifest.id, self._apply_queue.applier.class_versions.make] = state
+        self._context.start_background(self._restore(manifest, self._attempt, of_any_code=True))
+
+    def replace_damaged(self, manifest: Manifest, damage: Exception) -> None:
+        """Set aside a snapshot that a standby has found damaged, and begin again."""
+        self._on_event(f"the snapshot at {manifest.meta.last} is damaged: {damage}", {"group": self._group})
+        self._attempt += 1
+        self._wait_for(manifest)
+        self._context.start_background(self._use_another_snapshot(manifest, self._attempt))
+
+    def _check_code(self, head: SnapshotHead) -> None:
+        if (code := self.keeper.foreign_code(head.deployment)) is not None:
+            raise _OfOtherCode(code, head.deployment)
 
 
 def _retry_pauses() -> Iterator[float]:

@@ -1,4 +1,4 @@
-"""`TableSpace`: keeps tables from filling the disk, so that reads, deletions, snapshots and backups stay possible.
+"""`TableSpace`: keeps a user's tables from filling the disk, so that reads, deletions and snapshots stay possible.
 
 Each node works out how large a group's tables may get on its disk. The leader puts a limit into the log, because all
 replicas must reject the same commands. For the ready-made state machines, `raftlog.server.monitoring.disk_watch`

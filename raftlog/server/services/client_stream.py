@@ -578,7 +578,7 @@ class CallChecks:
         return None
 
     def record_calls(self, received: ReceivedFrame, calls: Sequence[Command | Query]) -> None:
-        """Pass admitted calls to the replica's `CallSamples`."""
+        """Pass admitted calls to the replica's `CallObserver`."""
         if (observer := self._dispatcher.observer_of(received.group)) is not None:
             observer.on_calls(calls, self._client)
             # Other nodes also name the group when they forward the calls of a placed group.

@@ -49,7 +49,7 @@ class RecordKind(IntEnum):
 class GroupCheckpoint(msgspec.Struct, frozen=True):
     """A checkpoint of one group: its persistent state, except the entries, when a segment or the group starts.
 
-    `raftlog log` shows this record as "standing".
+    `raftlog log` shows this record as "standing". It is unrelated to the checkpoints of digests and of backups.
     """
 
     group: GroupId

@@ -1,4 +1,4 @@
-"""`Spares`: second copies of shared parts, for a group that has no other node.
+"""`Spares`: second copies of the state machine's files in snapshots, for a group that has no other node.
 
 All snapshots of a table list the same files, so an older snapshot is no remedy for a damaged file.
 """

@@ -1,6 +1,9 @@
 """`Snapshots`: finds, reads, adds and removes the snapshots in a data directory.
 
 `Wal.open` opens the store along with the log. The node uses it to take, send and receive snapshots.
+
+A snapshot's *own* parts hold its byte stream. A *shared part* is an immutable file of the state machine, which several
+snapshots may list. A *spare* is the second copy of a shared part, which a group's only node keeps against damage.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
@@ -156,12 +159,12 @@ class Snapshots:
         await remove_files(at_step(self._disk, "snapshot.leftovers"), leftovers)
         await self.remove_unlisted()
 
-    async def remove_unlisted(self, *, even_the_last: bool = False) -> None:
+    async def remove_unlisted(self, *, even_without_snapshots: bool = False) -> None:
         """Remove the shared parts that no snapshot lists, unless an unreadable manifest might list them.
 
-        While there is no snapshot, that takes `even_the_last`. Raises DiskError.
+        A directory with no snapshot keeps its shared parts, unless `even_without_snapshots` is set. Raises DiskError.
         """
-        if (even_the_last or any(self._groups.values())) and not self._read_errors:
+        if (even_without_snapshots or any(self._groups.values())) and not self._read_errors:
             half_removed_parts = {
                 name for manifest in self._half_removed.values() for name in manifest.part_names
             }
@@ -306,7 +309,7 @@ class Snapshots:
         for number in range(1, first):
             yield await self.part(manifest, number)
 
-    # -- second copies of shared parts
+    # -- spares: second copies of shared parts
 
     def has_spare(self, part: str) -> bool:
         """Return whether the shared part with this file name has a second copy."""
@@ -463,7 +466,7 @@ class Snapshots:
             self._sent_at.pop(manifest.id, None)
             await self.remove_attempt(manifest.id)
         if expired:
-            await self.remove_unlisted(even_the_last=True)
+            await self.remove_unlisted(even_without_snapshots=True)
 
     def record_sent(self, manifest: Manifest, now: Micros) -> None:
         """Record that data of a snapshot was sent to a peer, so that `keep_newest` retains the snapshot for a while."""
@@ -527,7 +530,7 @@ class Snapshots:
         for manifest in ended:
             await self._discard(manifest)
         if ended:
-            await self.remove_unlisted(even_the_last=True)
+            await self.remove_unlisted(even_without_snapshots=True)
 
     async def _discard(self, manifest: Manifest) -> None:
         if manifest in self._groups[manifest.group]:

@@ -1,4 +1,4 @@
-"""The `Link` and `Dialer` interfaces.
+"""The client's ports: a `Link` carries frames between a client and one node, and a `Dialer` opens links.
 
 A link is a bidirectional stream of encoded frames between a client and a node. Clients open links through a
 `Dialer`, and the server's services receive the other end.

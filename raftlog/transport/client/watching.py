@@ -1,4 +1,4 @@
-"""What clients and nodes agree on for watched queries: see `Query.seen`."""
+"""The constants and encodings of watched queries, which a node holds until their result differs from `Query.seen`."""
 
 from typing import Final
 

@@ -188,7 +188,7 @@ PLANS: Final[dict[type, CopyPlan]] = {
             "outdated reason wants_state restored_at agreed differs foreign min_snapshot_index ask_at findings",
         ),
         CopyPlan(Digests, "latest", _aligned=_LOOKUP, _recent=_LOOKUP),
-        CopyPlan(DigestComparison, "_node disputed _repairs _pause _paused_until", _followers=_PEERS),
+        CopyPlan(DigestComparison, "_node disputed _has_verdicts _pause _paused_until", _followers=_PEERS),
         CopyPlan(PeerDigests, "agreed differs mismatch newest_mismatch verdict at_disputed_index"),
         CopyPlan(
             StateComparison,
