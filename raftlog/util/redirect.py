@@ -72,6 +72,7 @@ class _Owner:
         return getattr(self._original.__self__, name)
 
     def __reduce__(self) -> tuple[Any, ...]:
+        # Unpickle as the original owner: `max([x])` returns `x`, and needs no import of raftlog.
         return max, ([self._original.__self__],)
 
 

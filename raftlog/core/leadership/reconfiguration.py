@@ -257,7 +257,7 @@ class Reconfiguration:
                 supported_versions.append(progress.versions)
                 if progress.origin.code != self._state.origin.code:
                     calls = membership.calls
-        # A migration may generate random values, so the leader's first secret must come between the two steps.
+        # Raise the level before the command version, so that the first secret precedes a migration's random values.
         if membership.versions.level < LOGS_SECRETS <= (level := common_versions(supported_versions).level):
             supported_versions.append(Versions(level, membership.versions.command_version))
         # A class's new commands must not be admitted while a member holds back the version that has them.

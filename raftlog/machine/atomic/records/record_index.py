@@ -1,7 +1,7 @@
 """The records of one table in their files: `Index` says where each record is, and `Records` adds and moves them.
 
-The index stays in memory and in snapshots, with each record's checksum. One in the file could not reveal a write that
-the disk has lost.
+The index stays in memory and in snapshots, with each record's checksum. A checksum in the file could not reveal a lost
+write. Files are append-only, so a replaced record stays there, *dead*, until the live records have moved to a new file.
 """
 
 import struct
