@@ -5,7 +5,7 @@
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Self
 
 from msgspec.structs import replace
 
@@ -45,6 +45,7 @@ from raftlog.node.calls.read_queue import ReadDone
 from raftlog.node.log_writer import DurabilityListener, LogWriter
 from raftlog.node.replica import Replica
 from raftlog.node.reporting.conditions import Notice
+from raftlog.shards.extension import Shards
 from raftlog.storage.snapshots import Manifest
 from raftlog.transport.client.frames import Query
 from raftlog.transport.client.watching import RESULT_KINDS, UNCHANGED
@@ -89,10 +90,16 @@ class ObservedNode(Node):
             failpoints=self.failpoints,
         )
         self._heartbeats.receive = partial(self._receive_heartbeats, self._heartbeats.receive)  # type: ignore[method-assign]
-        self.peers._on_other_frame = partial(self._receive_report, self.peers._on_other_frame)
         self.read_witnessed = partial(self._count_witnessed, self.read_witnessed)
         self.poll = partial(self._observe_poll, self.poll)
         context.decisions.process_started(self._id)
+
+    async def __aenter__(self) -> Self:
+        await super().__aenter__()
+        # The placer exists only now. It also receives the node's own reports, which pass no connection.
+        placer = self.extension(Shards).placer
+        placer.receive = partial(self._receive_report, placer.receive)  # type: ignore[method-assign]
+        return self
 
     @property
     def core(self) -> Raft:
@@ -266,11 +273,11 @@ class ObservedNode(Node):
 
     def _receive_report(
         self,
-        receive: Callable[[NodeId, Frame], None],
+        receive: Callable[[NodeId, ReportRequest | NodeReport], None],
         peer: NodeId,
-        frame: Frame,
+        frame: ReportRequest | NodeReport,
     ) -> None:
-        if not self._silent and isinstance(frame, ReportRequest | NodeReport):
+        if not self._silent:
             self._report_lists(self.machines.listed)
             if isinstance(frame, NodeReport):
                 self._context.decisions.reported(self._id, peer, frame)
