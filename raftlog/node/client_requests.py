@@ -7,13 +7,15 @@ from operator import attrgetter, itemgetter
 from typing import cast
 
 from raftlog.core.entry import Command
-from raftlog.core.ids import META_GROUP, GroupId, Index
+from raftlog.core.ids import META_GROUP, GroupId, Index, Micros
+from raftlog.core.topology import machine_name_in
 from raftlog.core.witnesses import Witnesses
 from raftlog.machine.event import BEGINNING, Position
 from raftlog.machine.optional.leader_view import PATIENT_CALLER, QueryCaller
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.routing.sharding import why_wrong_shard
 from raftlog.machine.seal import SEALED
+from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import GROUPS, MACHINE
 from raftlog.node.applying.queries import ASK_AGAIN, Answer, Answers, LateResult, deliver_answer
 from raftlog.node.calls.batches import Done
@@ -25,6 +27,7 @@ from raftlog.node.drain import Drain
 from raftlog.node.group_manager import GroupManager
 from raftlog.node.remote_view import REPLICA_VIEW, answer_view
 from raftlog.node.replica import NoSuchGroup, Replica, Replicas
+from raftlog.node.reporting.method_counts import MethodCounter
 from raftlog.node.reporting.metrics import NodeCounts
 from raftlog.transport.client import watching
 from raftlog.transport.client.consistency import Level
@@ -77,6 +80,7 @@ class ClientRequests:
         self._machines = machines
         self._drain = drain
         self._counts = counts
+        self._method_counters: dict[GroupId, MethodCounter] = {}
         core = replicas[META_GROUP].raft.state
         self._id, self._settings = core.node, core.settings
 
@@ -116,7 +120,8 @@ class ClientRequests:
         if self._is_sealed(self._replicas[group]):
             error_replies = {**dict.fromkeys(range(len(commands)), SEALED), **error_replies}
         if error_replies:
-            self._counts.commands.add(tuple(error_replies.values()))
+            rejected = [commands[position] for position in error_replies]
+            self._count_commands(group, rejected, tuple(error_replies.values()), self._clock.monotonic())
         return error_replies
 
     def check(self, group: GroupId, command: Command) -> Result | None:
@@ -159,12 +164,17 @@ class ClientRequests:
 
     def submit(self, group: GroupId, commands: Sequence[Command], done: Done) -> None:
         """Propose or forward commands as one batch, and call `done` once, with one result per command."""
-        done = self._counts.commands.with_counting(done)
+        batch, began = tuple(commands), self._clock.monotonic()  # copied, since the caller may reuse its list
+
+        def answered(results: Sequence[Result]) -> None:
+            self._count_commands(group, batch, results, began)
+            done(results)
+
         replica = self._replicas.get(group)
         if replica is None or self._drain.has_begun:
-            done([self.no_group_reply(group) if replica is None else replica.closing()] * len(commands))
+            answered([self.no_group_reply(group) if replica is None else replica.closing()] * len(commands))
             return
-        replica.proposals.submit(tuple(commands), done)  # copied, since the caller may reuse its list
+        replica.proposals.submit(batch, answered)
         self._scheduler.schedule(group)
 
     def read(self, group: GroupId, level: Level, done: ReadDone) -> None:
@@ -230,7 +240,8 @@ class ClientRequests:
         # The read index is applied by now, and with it the seal if the children may have newer data.
         if self._is_sealed(replica):
             return SEALED
-        return replica.reads.query(machine, body, ask_again, caller, self._counts.queries.add_one)
+        count = partial(self._count_query, group, (machine, body), self._clock.monotonic())
+        return replica.reads.query(machine, body, ask_again, caller, count)
 
     def poll(self, group: GroupId, query: Query, caller: QueryCaller, done: Callable[[Result], None]) -> bool:
         """Hold a query until its result differs from `Query.seen`. Return False if it must run as an ordinary query."""
@@ -324,18 +335,75 @@ class ClientRequests:
             return None
         if group in self._shards and any(self._wrong_shard(group, *call) for call in calls):
             return None
+        count = partial(self._count_answers, group, calls, self._clock.monotonic())
         answers = replica.apply_queue.queries.ask_many(
             calls, partial(self._query_again, group, caller), caller
         )
         if isinstance(answers, list):
-            self._count_answers(answers)
+            count(answers)
         else:
-            answers.add_done_callback(lambda late: self._count_answers(late.result()))
+            answers.add_done_callback(lambda late: count(late.result()))
         return answers
 
-    def _count_answers(self, answers: Sequence[Answer]) -> None:
-        self._counts.queries.add(cast(Sequence[Result], answers[:-1]))
-        deliver_answer(answers[-1], self._counts.queries.add_one)
+    def _count_commands(
+        self, group: GroupId, commands: Sequence[Command], results: Sequence[Result], began: Micros
+    ) -> None:
+        all_ok = self._counts.commands.add(results)
+        if not all_ok:
+            results = [
+                result for each, result in zip(commands, results, strict=True) if each.machine == MACHINE
+            ]
+        bodies = [command.body for command in commands if command.machine == MACHINE]
+        self._count_methods(group, bodies, results, began, all_ok=all_ok)
+
+    def _count_answers(
+        self, group: GroupId, calls: Sequence[tuple[int, bytes]], began: Micros, answers: Sequence[Answer]
+    ) -> None:
+        """Count the answers to the first queries of a batch. Only the last answer may be a future."""
+        results = cast(Sequence[Result], answers)
+        if not isinstance(last := answers[-1], Result):
+            results = results[:-1]
+            deliver_answer(last, partial(self._count_query, group, calls[len(results)], began))
+        self._count_queries(group, calls[: len(results)], results, began)
+
+    def _count_query(self, group: GroupId, call: tuple[int, bytes], began: Micros, result: Result) -> None:
+        if isinstance(
+            result, LateResult
+        ):  # `query` has run the postponed query again, and has counted its method
+            self._counts.queries.add_one(result)
+        else:
+            self._count_queries(group, (call,), (result,), began)
+
+    def _count_queries(
+        self, group: GroupId, calls: Sequence[tuple[int, bytes]], results: Sequence[Result], began: Micros
+    ) -> None:
+        all_ok = self._counts.queries.add(results)
+        if not all_ok:
+            results = [
+                result for (machine, _), result in zip(calls, results, strict=True) if machine == MACHINE
+            ]
+        bodies = [body for machine, body in calls if machine == MACHINE]
+        self._count_methods(group, bodies, results, began, all_ok=all_ok)
+
+    def _count_methods(
+        self,
+        group: GroupId,
+        bodies: Sequence[bytes],
+        results: Sequence[Result],
+        began: Micros,
+        *,
+        all_ok: bool,
+    ) -> None:
+        if not bodies:
+            return
+        if (counter := self._method_counters.get(group)) is None:
+            if (replica := self._replicas.get(group)) is None:
+                return
+            machine = unwrapped_class(replica.applier.class_versions.newest)
+            name = self._machines.listed.name_of(group) or self._machines.first_machine.name
+            methods = self._counts.methods.setdefault(machine_name_in(name), {})
+            counter = self._method_counters[group] = MethodCounter(machine, methods)
+        counter.add(bodies, results, (self._clock.monotonic() - began) / 1e6, all_ok=all_ok)
 
     def no_group_reply(self, group: GroupId, *, expected: bool = False) -> Result:
         """Return the error reply to a request for a group that this node does not run.

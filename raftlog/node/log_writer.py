@@ -14,7 +14,7 @@ import msgspec
 from raftlog.core.ids import GroupId
 from raftlog.core.ready import Ready
 from raftlog.core.state.disk_health import ENTRY_OVERHEAD, disk_space_for
-from raftlog.node.reporting.metrics import Histogram
+from raftlog.node.reporting.histogram import Histogram
 from raftlog.storage import DiskError, DiskFull, GroupWrite, Wal
 from raftlog.transport.peer.connection_log import OnEvent
 from raftlog.util.event_loop import LazyTimer, Wakeup

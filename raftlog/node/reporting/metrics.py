@@ -1,9 +1,7 @@
 """A node's counters, histograms and measurements as plain values, which the server turns into metrics and status."""
 
-from bisect import bisect_left
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final
 
 import msgspec
 
@@ -14,31 +12,13 @@ from raftlog.machine.builtin.outbox import HandlerStatus
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.routing.directory import ServedMachine
 from raftlog.node.reporting.conditions import Condition, Problem
+from raftlog.node.reporting.histogram import Histogram
+from raftlog.node.reporting.method_counts import MethodCounts
 from raftlog.node.reporting.rejection_types import BY_LEADER, REASONS, ErrorReply
 from raftlog.node.reporting.skipped_checks import SkippedCheck
 
-BUCKET_BOUNDS: Final = (0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0)
-"""The upper bounds of the histogram buckets, in seconds. One more bucket counts longer durations."""
-
 _MAX_UNAPPLIED = 4_096
 """The max number of commit times kept for unapplied entries. Beyond this, the oldest are dropped."""
-
-
-class Histogram:
-    """A histogram of durations, with the buckets in `BUCKET_BOUNDS`."""
-
-    __slots__ = ("counts", "sum")
-
-    def __init__(self) -> None:
-        self.counts = [0] * (len(BUCKET_BOUNDS) + 1)
-        """The count per bucket; not cumulative."""
-        self.sum = 0.0
-        """The sum of all durations, in seconds."""
-
-    def observe(self, seconds: float, count: int = 1) -> None:
-        """Record `count` observations of one duration, such as all the commands of an entry."""
-        self.counts[bisect_left(BUCKET_BOUNDS, seconds)] += count
-        self.sum += seconds * count
 
 
 class GroupCounts:
@@ -98,15 +78,6 @@ class ResultCounts:
         """The number of results, indexed by `Kind`."""
         self.refused = dict.fromkeys(REASONS, 0)
 
-    def with_counting(self, done: Callable[[Sequence[Result]], None]) -> Callable[[Sequence[Result]], None]:
-        """Wrap a callback so that the results passed to it are counted."""
-
-        def answered(results: Sequence[Result]) -> None:
-            self.add(results)
-            done(results)
-
-        return answered
-
     def with_counting_refusals(
         self, done: Callable[[Result | None], None]
     ) -> Callable[[Result | None], None]:
@@ -119,14 +90,15 @@ class ResultCounts:
 
         return answered
 
-    def add(self, results: Sequence[Result]) -> None:
-        """Count the results of a batch."""
+    def add(self, results: Sequence[Result]) -> bool:
+        """Count the results of a batch, and return whether all are OK."""
         ok = [result.kind for result in results].count(Kind.OK)
         self.kinds[Kind.OK] += ok
         if ok < len(results):
             for result in results:
                 if result.kind is not Kind.OK:
                     self._add_other(result)
+        return ok == len(results)
 
     def add_one(self, result: Result) -> None:
         """Count one result."""
@@ -149,6 +121,8 @@ class NodeCounts:
         """The results of commands from this node's clients."""
         self.queries = ResultCounts()
         """The results of queries from this node's clients. A batch that is rejected as a whole counts once."""
+        self.methods: dict[str, dict[str, MethodCounts]] = {}
+        """The calls of this node's clients, by the names of the state machine and the method."""
 
 
 class SnapshotMeasures(msgspec.Struct, frozen=True, kw_only=True):

@@ -30,7 +30,8 @@ from raftlog.core.membership import Membership
 from raftlog.machine.builtin.outbox import HandlerStatus
 from raftlog.machine.result import Kind
 from raftlog.node.reporting.conditions import Condition, Notice, Problem
-from raftlog.node.reporting.metrics import BUCKET_BOUNDS, GroupMeasures, Histogram, NodeMeasures, ResultCounts
+from raftlog.node.reporting.histogram import BUCKET_BOUNDS, Histogram
+from raftlog.node.reporting.metrics import GroupMeasures, NodeMeasures, ResultCounts
 from raftlog.server.access import AccessRole
 from raftlog.server.http.routing import Route
 
@@ -275,6 +276,7 @@ def families(server: ServerMetrics) -> Iterator[Metric]:
     yield from _handler_metrics(groups)
     yield from _member_metrics(groups, server.connected)
     yield from _call_metrics(server.node)
+    yield from _method_metrics(server.node)
     yield from _duration_metrics(groups, server.node)
     yield _queue_metric(groups, server)
     yield _difference_metric(groups)
@@ -404,6 +406,29 @@ def _call_metrics(node: NodeMeasures | None) -> Iterator[Metric]:
         "member is too old for the call), closing, by_leader (the leader rejected a forwarded call) and other."
     )
     yield _counter("refused_calls", text, ("call", "reason"), refused)
+
+
+def _method_metrics(node: NodeMeasures | None) -> Iterator[Metric]:
+    machines = {} if node is None else node.counts.methods
+    methods = {(name, method): counts for name in machines for method, counts in machines[name].items()}
+    text = (
+        "Calls of the node's clients by method: a command from its submission to its result, and a query from its "
+        "start to its result, without the wait for a read index. Calls in one batch share the batch's time, and "
+        "reruns of watched queries count too. Shards share their state machine's name, and calls of no declared method "
+        "have the method `(other)`."
+    )
+    durations: dict[tuple[str, ...], Histogram] = {key: counts.durations for key, counts in methods.items()}
+    yield _histogram("method_duration_seconds", text, ("name", "method"), durations)
+    text = (
+        "Those calls of `raftlog_method_duration_seconds` whose outcome is not ok, such as error (a declared error), "
+        "fault (another exception), failed and unknown."
+    )
+    errors = {
+        (*key, kind.name.lower()): count
+        for key, counts in methods.items()
+        for kind, count in counts.errors.items()
+    }
+    yield _counter("method_errors", text, ("name", "method", "outcome"), errors)
 
 
 def _duration_metrics(groups: Sequence[GroupMeasures], node: NodeMeasures | None) -> Iterator[Metric]:

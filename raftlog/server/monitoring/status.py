@@ -20,7 +20,8 @@ from raftlog.machine.routing.directory import ServedMachine
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
 from raftlog.node.reporting.conditions import Condition, Notice, impairments
-from raftlog.node.reporting.metrics import BUCKET_BOUNDS, NodeMeasures
+from raftlog.node.reporting.histogram import BUCKET_BOUNDS
+from raftlog.node.reporting.metrics import NodeMeasures
 from raftlog.node.snapshots.retention import Retention
 from raftlog.pb import admin_pb2 as pb
 from raftlog.server.context import ServerContext
