@@ -8,4 +8,7 @@
 - `volatile_disk`: a real disk that loses unsynced data when its process is killed.
 - `server`: the production server behind these in-memory ports.
 - `offload`, `memory_store`: stand-ins for worker threads and for an archive's store.
+- `instance_time`: `set_time`, for the unit tests of users' classes.
 """
+
+lazy from raftlog.testing.instance_time import set_time as set_time

@@ -1,11 +1,13 @@
 """Runs a method that is called directly, as in a unit test, under the rules that it has on a node."""
 
 import sys
+import weakref
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache, partial
 from types import FrameType
 from typing import Any, Final
 
+from raftlog.core.ids import Micros
 from raftlog.core.versions import SANDBOXES_COMMANDS
 from raftlog.machine.calls import received_arguments
 from raftlog.machine.errors import MachineError
@@ -23,6 +25,15 @@ from raftlog.machine.values.caches import StateCaches
 from raftlog.machine.values.durations import has_durations
 
 _CONSTRUCTORS: Final = ("__init__", "__post_init__", "__attrs_post_init__")
+_times: dict[int, Micros] = {}
+"""The times that tests have set, by the `id` of the instance. An attribute would count as a part of the state."""
+
+
+def set_instance_time(machine: object, now: Micros) -> None:
+    """Let the direct calls of an instance see this time."""
+    if id(machine) not in _times:
+        weakref.finalize(machine, _times.pop, id(machine), None)
+    _times[id(machine)] = now
 
 
 def call_directly(
@@ -46,9 +57,20 @@ def call_directly(
     if state is not None:
         call = partial(_run_transaction, state, function, machine, args, kwargs, contexts, method)
     cls: type = type(machine)
-    if (sandbox := sandbox_of(cls)) is None or (contexts and contexts[0].level < SANDBOXES_COMMANDS):
+    now = _times.get(id(machine), 0)
+    if (sandbox := sandbox_of(cls)) is not None and not (contexts and contexts[0].level < SANDBOXES_COMMANDS):
+        call = partial(sandbox.run_plain, contexts[0] if contexts else None, call, is_query=is_query, now=now)
+    if not now:
         return call()
-    return sandbox.run_plain(contexts[0] if contexts else None, call, is_query=is_query)
+    # Only for this call, because a test may reuse its context after it has set another time.
+    timeless = [context for context in contexts if not context.log_time]
+    for context in timeless:
+        context.log_time = now
+    try:
+        return call()
+    finally:
+        for context in timeless:
+            context.log_time = 0
 
 
 def _as_received(

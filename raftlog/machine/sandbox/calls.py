@@ -10,9 +10,10 @@ from random import Random
 from types import FrameType
 from typing import Any, Final, TypeVar
 
+from raftlog.core.ids import Micros
 from raftlog.core.versions import SANDBOXES_COMMANDS
 from raftlog.machine.code.fingerprint import always_imported
-from raftlog.machine.optional.protocols import KeepsFiles
+from raftlog.machine.optional.protocols import KeepsFiles, LogClock
 from raftlog.machine.sandbox.installation import install
 from raftlog.machine.sandbox.model_clocks import redirect_model_clocks
 from raftlog.machine.sandbox.queries import QueryScope
@@ -69,11 +70,15 @@ class Sandbox:
         finally:
             scope._frame = None  # it is part of a cycle
 
-    def run_plain(self, context: Context | None, work: Callable[[], R], *, is_query: bool) -> R:
-        """Run a direct call on a plain instance. Its clocks are real, unless the caller's context has a time."""
+    def run_plain(
+        self, context: Context | None, work: Callable[[], R], *, is_query: bool, now: Micros = 0
+    ) -> R:
+        """Run a direct call on a plain instance. Its clocks are real, unless `context` or else `now` has a time."""
         if isinstance(active.scope, _Commands | QueryScope):  # part of another call
             return work()
-        return (QueryScope(self.user_modules, None) if is_query else _PlainCommand(self, context)).run(work)
+        if is_query:
+            return QueryScope(self.user_modules, partial(LogClock, now, now) if now else None).run(work)
+        return _PlainCommand(self, context or (Context(log_time=now) if now else None)).run(work)
 
 
 @cache
