@@ -25,6 +25,7 @@ lazy from jepsen_like.real.async_cluster import AsyncRaftCluster as AsyncRaftClu
 lazy from jepsen_like.real.handles import ActiveFault as ActiveFault
 lazy from jepsen_like.real.handles import Application as Application
 lazy from jepsen_like.real.handles import Chaos as Chaos
+lazy from jepsen_like.real.in_process import InProcessCluster as InProcessCluster
 lazy from jepsen_like.real.raft_cluster import RaftCluster as RaftCluster
 lazy from jepsen_like.real.system import HostFailed as HostFailed
 lazy from jepsen_like.user.client import Operation as Operation

@@ -20,6 +20,7 @@ import pytest
 
 if TYPE_CHECKING:
     from jepsen_like.real.async_cluster import AsyncRaftCluster
+    from jepsen_like.real.in_process import InProcessCluster
     from jepsen_like.real.raft_cluster import RaftCluster, SharedClusters
     from jepsen_like.user.cluster import SimulatedCluster
 
@@ -30,9 +31,10 @@ SIMULATE = (
 )
 RAFT_CLUSTER = (
     "raft_cluster(machine=statemachines.kv.KeyValue, nodes=3, shards=0, replicas=0, disk='local', tls=False,"
-    " roles=None, scope='function'):"
+    " roles=None, scope='function', in_process=False):"
     " options of the fixture `raft_cluster`, a cluster of real processes; disk='volatile': killed nodes lose unsynced"
-    " writes; scope='module' or 'session': tests with the same options share it (jepsen_like)"
+    " writes; scope='module' or 'session': tests with the same options share it; in_process=True: one node in the"
+    " test's process, without faults (jepsen_like)"
 )
 _HAS_TERMINAL = os.isatty(0)
 """Whether a debugger could read from a terminal. Pytest loads this module before it redirects standard input."""
@@ -129,26 +131,34 @@ def cluster(request: pytest.FixtureRequest) -> "Iterator[SimulatedCluster]":
 
 
 @pytest.fixture
-def raft_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> "Iterator[RaftCluster]":
+def raft_cluster(
+    request: pytest.FixtureRequest, tmp_path: Path
+) -> "Iterator[RaftCluster | InProcessCluster]":
     """Provide a cluster of real processes with an elected leader.
 
     The cluster has three nodes and runs the class in `[tool.raftlog]`, or else the key-value store, unless the mark
-    `raft_cluster` gives other options. A `Client()` without addresses finds this cluster.
+    `raft_cluster` gives other options. A `Client()` without addresses finds this cluster. With `in_process=True`, the
+    cluster is an `InProcessCluster`: one node in the test's process, which starts much sooner and has no faults.
 
     Example:
         @pytest.mark.raft_cluster(machine=Counter, nodes=5)
         def test_counter(raft_cluster): ...
     """
     from jepsen_like.real.discovery import announced, project_options
+    from jepsen_like.real.in_process import in_process_cluster, in_process_options
     from jepsen_like.real.raft_cluster import check_options, raft_cluster
 
     mark = request.node.get_closest_marker("raft_cluster")
     if mark is not None and mark.args:
         pytest.fail("the mark raft_cluster takes its options by name, as in machine=Counter", pytrace=False)
     options = dict(mark.kwargs if mark is not None else {})
-    check_options(options, "scope")
-    scope = options.pop("scope", "function")
+    check_options(options, "scope", "in_process")
     options = project_options(request.path.parent) | options
+    if options.pop("in_process", False):
+        with in_process_cluster(tmp_path, **in_process_options(options)) as node, announced(node, ends=True):
+            yield node
+        return
+    scope = options.pop("scope", "function")
     if scope == "function":
         with raft_cluster(tmp_path / "raft_cluster", **options) as real, announced(real, ends=True):
             yield real
@@ -162,10 +172,16 @@ def raft_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> "Iterator[Ra
 
 
 @pytest.fixture
-def async_raft_cluster(raft_cluster: "RaftCluster") -> "AsyncRaftCluster":
+def async_raft_cluster(raft_cluster: "RaftCluster | InProcessCluster") -> "AsyncRaftCluster":
     """Provide the cluster of `raft_cluster` with methods to await, for an `async def` test on asyncio."""
     from jepsen_like.real.async_cluster import AsyncRaftCluster
+    from jepsen_like.real.in_process import InProcessCluster
 
+    if isinstance(raft_cluster, InProcessCluster):
+        pytest.fail(
+            "with in_process=True, an async test takes the fixture `raft_cluster`, and uses Client()",
+            pytrace=False,
+        )
     return AsyncRaftCluster(raft_cluster)
 
 
@@ -242,7 +258,7 @@ def pytest_runtest_teardown() -> None:
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any]:
     """Order the report of a failed test on real nodes: the cause, the timeline of faults, and the nodes' logs."""
     fixtures = getattr(item, "funcargs", None) or {}
-    clusters: list[RaftCluster] = []
+    clusters: list[RaftCluster | InProcessCluster] = []
     if call.excinfo is not None and call.when != "teardown":
         has_own = "raft_cluster" in fixtures
         clusters += [fixtures["raft_cluster"]] if has_own else fixtures.get("shared_raft_cluster", ())

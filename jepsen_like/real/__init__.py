@@ -11,6 +11,7 @@
 - `releases/`: the rehearsal of releases, which deploys an application again and again under checked load.
 - `application/`: the proxies between a user's application and the nodes.
 - `raft_cluster`, `async_cluster`: the clusters behind the pytest fixtures. `handles` has the objects that they return.
+- `in_process`: the fixture's single node inside the test's process.
 - `discovery`: lets clients without addresses find the cluster of a test.
 - `state_check`: compares the replicas' states at the end of a test.
 """

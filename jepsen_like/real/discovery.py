@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from jepsen_like.real.in_process import InProcessCluster
 from jepsen_like.real.raft_cluster import RaftCluster
 from raftlog.client.discovery import TEST_CLUSTER_VARIABLE, FoundCluster, find_project
 from raftlog.client.loop_thread import close_discovering_clients
@@ -26,7 +27,7 @@ def project_options(folder: Path) -> dict[str, Any]:
     return {"machine": project.settings["machine"]}
 
 
-def announce(cluster: RaftCluster | None) -> None:
+def announce(cluster: RaftCluster | InProcessCluster | None) -> None:
     """Let clients without addresses find this cluster, or none. Those that are open on another cluster close."""
     global _last_announced  # noqa: PLW0603
     if cluster is None:
@@ -34,7 +35,7 @@ def announce(cluster: RaftCluster | None) -> None:
             del os.environ[TEST_CLUSTER_VARIABLE]
         return
     tls = {}
-    if cluster._cluster.credentials is not None:
+    if isinstance(cluster, RaftCluster) and cluster._cluster.credentials is not None:
         files = cluster.tls()
         tls = {"ca": str(files.ca), "cert": str(files.cert), "key": str(files.key)}
     described = msgspec.json.encode(FoundCluster(",".join(cluster.addresses), tls=tls)).decode()
@@ -45,7 +46,7 @@ def announce(cluster: RaftCluster | None) -> None:
 
 
 @contextmanager
-def announced(cluster: RaftCluster, *, ends: bool) -> Iterator[RaftCluster]:
+def announced[C: (RaftCluster, InProcessCluster)](cluster: C, *, ends: bool) -> Iterator[C]:
     """Announce a cluster during a block. `ends` says whether the cluster stops afterwards."""
     announce(cluster)
     try:

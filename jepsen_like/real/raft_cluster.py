@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Any, Literal, TypeAlias, TypeVar
+from typing import Any, Literal, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 
@@ -485,30 +485,22 @@ def raft_cluster(
         raise ValueError(f"there is no disk {disk!r}{did_you_mean(disk, _DISKS)}: use 'local' or 'volatile'")
     if type(nodes) is not int or nodes < 1:
         raise ValueError(f"nodes={nodes!r}: give the number of nodes, at least 1")
-    specs = _specs_by_name([machine] if isinstance(machine, str | type) else machine)
-    shards = _counts_by_name("shards", shards, list(specs), MAX_SHARDS)
-    replicas = _counts_by_name("replicas", replicas, list(specs), nodes)
-    for name in shards:
-        if reason := why_not_shardable(load_machine(specs[name])):
-            raise BadMachine(reason)
-    placed = [name for name in specs if name in shards or name in replicas]
-    unplaced = {name: spec for name, spec in specs.items() if name not in placed}
-    unplaced = unplaced or _specs_by_name([LabCoordinator])
+    plan = plan_machines(machine, shards, replicas=replicas, nodes=nodes)
     with (
         serve_outside_calls(outside) as outside_socket,
         measuring_nodes(directory / "coverage") as coverage,
-        _event_loop() as loop,
+        background_loop() as loop,
     ):
         cluster = ProcessCluster(
             directory,
-            next(iter(unplaced.values())),
+            next(iter(plan.specs.values())),
             random=Random(0),  # each random fault sets its own seed
             nodes=nodes,
             disk=disk,
             direct=direct,
             environment=node_environment() | {OUTPUT_VARIABLE: str(directory.absolute() / OUTPUT_FILE)},
         )
-        cluster.set_machines(unplaced | specs, placed)
+        cluster.set_machines(plan.specs, plan.placed)
         for host in cluster.hosts.values():
             host.setting = msgspec.structs.replace(
                 host.setting,
@@ -526,14 +518,17 @@ def raft_cluster(
         _wait(loop, cluster.__aenter__())
         try:
             # `ProcessCluster` waits only for a leader of group 0. A node may connect later, and so may other groups.
-            all_follow = partial(_all_have_leaders, cluster, len(unplaced))
+            all_follow = partial(_all_have_leaders, cluster, len(plan.specs) - len(plan.placed))
             _wait(loop, cluster.until("all state machines have a leader", all_follow))
-            for name in placed:
-                flag = MachineFlag.parse(f"{name}={specs[name]}")
+            for name in plan.placed:
+                flag = MachineFlag.parse(f"{name}={plan.specs[name]}")
                 _wait(
-                    loop, cluster.add_placed(flag, shards=shards.get(name, 0), replicas=replicas.get(name, 0))
+                    loop,
+                    cluster.add_placed(
+                        flag, shards=plan.shards.get(name, 0), replicas=plan.replicas.get(name, 0)
+                    ),
                 )
-            blocking = RaftCluster(cluster, directory, loop, next(iter(specs)), seed)
+            blocking = RaftCluster(cluster, directory, loop, plan.first, seed)
             try:
                 yield blocking
             finally:
@@ -541,6 +536,38 @@ def raft_cluster(
         finally:
             _wait(loop, cluster.__aexit__(None, None, None))
     blocking._report()
+
+
+class MachinePlan(NamedTuple):
+    """The state machines of a test's cluster."""
+
+    specs: dict[str, str]
+    """The `module:Class` of each state machine by name, beginning with that of group 0."""
+    first: str
+    """The state machine that the test has named first. If all are placed, group 0 runs another."""
+    placed: list[str]
+    shards: dict[str, int]
+    replicas: dict[str, int]
+
+
+def plan_machines(
+    machine: Given | Sequence[Given],
+    shards: int | Mapping[str, int],
+    *,
+    replicas: int | Mapping[str, int],
+    nodes: int,
+) -> MachinePlan:
+    """Validate these options of `raft_cluster`. Raises BadMachine or ValueError."""
+    specs = _specs_by_name([machine] if isinstance(machine, str | type) else machine)
+    shards = _counts_by_name("shards", shards, list(specs), MAX_SHARDS)
+    replicas = _counts_by_name("replicas", replicas, list(specs), nodes)
+    for name in shards:
+        if reason := why_not_shardable(load_machine(specs[name])):
+            raise BadMachine(reason)
+    placed = [name for name in specs if name in shards or name in replicas]
+    unplaced = {name: spec for name, spec in specs.items() if name not in placed}
+    unplaced = unplaced or _specs_by_name([LabCoordinator])
+    return MachinePlan(unplaced | specs, next(iter(specs)), placed, shards, replicas)
 
 
 def check_options(options: Mapping[str, object], *further: str) -> None:
@@ -609,7 +636,7 @@ def node_environment() -> dict[str, str]:
 
 
 @contextmanager
-def _event_loop() -> Iterator[asyncio.AbstractEventLoop]:
+def background_loop() -> Iterator[asyncio.AbstractEventLoop]:
     """Run a new event loop in a background thread for the duration of a `with` block."""
     loop = asyncio.new_event_loop()
     keep_time_running(loop)

@@ -29,6 +29,7 @@ def test_help_is_printed_without_measuring(module: str) -> None:
 @pytest.mark.parametrize(
     "command, printed",
     [
+        ("fixtures --rounds 1", "in the process"),
         ("kv_bulk --keys 1000", "export"),
         ("spread_transactions --rounds 1", "home"),
         ("sql --rounds 1 --seconds 0.2", "{"),
