@@ -64,6 +64,7 @@ _COMMANDS_BY_TASK = {
     },
     "Back up, and read the past": {
         "backup": "Back up a running cluster, or verify a backup.",
+        "export": "Write the tables of a state machine to an SQLite file.",
         "archive": "Archive a cluster continuously, to disk or object storage.",
         "restore": "Create new nodes from a backup or an archive.",
         "at": "Query a state machine as it was at a past moment.",
@@ -149,12 +150,14 @@ def app(ctx: click.Context, debug: bool) -> None:
 
     invocation = ctx.ensure_object(Invocation)
     invocation.debug = invocation.debug or debug
-    if ctx.invoked_subcommand in ("backup", "check-release", "restore", "salvage", "at", "history"):
+    if ctx.invoked_subcommand in ("backup", "check-release", "export", "restore", "salvage", "at", "history"):
         ctx.with_resource(invocation.clean_up_on_sigterm())
 
 
 _BARE_OPTIONS = ["--help"], ["-h"], ["--version"]
-_REPLAYING_COMMANDS = frozenset(("archive", "at", "backup", "check-release", "history", "restore", "salvage"))
+_REPLAYING_COMMANDS = frozenset(
+    ("archive", "at", "backup", "check-release", "export", "history", "restore", "salvage")
+)
 """The commands that apply entries on the main thread. Others start users' programs, which would inherit the limit."""
 
 

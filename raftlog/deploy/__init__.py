@@ -19,6 +19,9 @@ begins a term with the switch. An attempt that fails leaves no switch in the log
 """
 
 from raftlog.util.lazy_import import exported_names as _exported_names
+lazy from raftlog.deploy.checks.release.cluster_copy import ClusterCopy as ClusterCopy
+lazy from raftlog.deploy.checks.release.cluster_copy import NotAvailable as NotAvailable
+lazy from raftlog.deploy.checks.release.cluster_copy import RunningMachine as RunningMachine
 lazy from raftlog.deploy.comparing.diff import Differ as Differ
 lazy from raftlog.deploy.comparing.moved_keys import example_routes as example_routes
 lazy from raftlog.deploy.comparing.replay import Answer as Answer

@@ -22,7 +22,7 @@ lazy from raftlog.recovery.past_reader import PastReader as PastReader
 
 COMMANDS = {
     name: f"raftlog.recovery.commands.{name}:command"
-    for name in ("archive", "at", "backup", "history", "restore", "salvage")
+    for name in ("archive", "at", "backup", "export", "history", "restore", "salvage")
 }
 
 __all__ = list(_exported_names(globals()))

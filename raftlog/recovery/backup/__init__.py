@@ -8,4 +8,5 @@
 - `splits`: keeps a backup consistent while shards split.
 - `salvage`, `offline_node`: make a backup from the stopped nodes of a cluster that has lost its quorum.
 - `sqlite_conversion`: convert between backups and SQLite files.
+- `table_export`, `table_columns`: write the tables of a restored state to an SQLite file.
 """

@@ -56,6 +56,7 @@ timers list         4      0      0      0      0      1      2      4      2   
 timers resume       ok     ok     ok     ok     ok     ok     ok     ok     ok     ok     early  ok     ok     ok
 call                ok     ok     ok     ok     ok     ok     ok     ok     ok     ok     early  ok     ok     ok
 tables              class  class  class  class  class  class  class  class  class  class  early  class  class  class
+export              class  class  class  class  class  class  class  class  class  class  early  class  class  class
 kv get              ok     class  class  class  class  ok     ok     ok     ok     ok     early  ok     part   ok
 kv ttl              ok     class  class  class  class  ok     ok     ok     ok     ok     early  ok     part   ok
 kv history          ok     class  class  class  class  ok     ok     ok     ok     ok     early  ok     part   ok
@@ -126,6 +127,7 @@ ONLINE = {
     "timers resume": "--machine {name}",
     "call": "--machine {name}",
     "tables": "--machine {name}",
+    "export": "--to {out} --machine {name}",
     "kv get": "{key} --machine {name}",
     "kv ttl": "{key} --machine {name}",
     "kv history": "{key} --machine {name}",
@@ -258,7 +260,7 @@ def test_every_command_against_every_role(tmp_path: Path, monkeypatch: pytest.Mo
     before, after = {"first": tmp_path / "before"}, dict.fromkeys(list(NAMES)[1:], tmp_path / "after")
 
     def connection(command: str) -> str:
-        has_timeout = not command.startswith(("archive", "backup", "kill", "snapshot"))
+        has_timeout = not command.startswith(("archive", "backup", "export", "kill", "snapshot"))
         return f"--dir {tmp_path}{' --timeout 60' * has_timeout}"
 
     def prepare(*lines: str) -> None:

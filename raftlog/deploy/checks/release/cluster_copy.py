@@ -1,4 +1,4 @@
-"""`ClusterCopy`: what the check of a release needs from a running cluster, in a private folder."""
+"""`ClusterCopy`: what the check of a release, or an export, needs from a running cluster, in a private folder."""
 
 import asyncio
 from collections import deque
