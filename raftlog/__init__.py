@@ -58,7 +58,6 @@ lazy from raftlog.client.health import Health as Health
 lazy from raftlog.client.query_watch import QueryWatch as QueryWatch
 lazy from raftlog.deploy.checks.upgrade import check_upgrade as check_upgrade
 lazy from raftlog.machine.atomic.index import Index as Index
-lazy from raftlog.machine.atomic.indexes.violation import UniqueViolation as UniqueViolation
 lazy from raftlog.machine.atomic.limits import TableLimitExceeded as TableLimitExceeded
 lazy from raftlog.machine.atomic.table import Table as Table
 lazy from raftlog.machine.call_errors import AnswerGone as AnswerGone
@@ -76,6 +75,7 @@ lazy from raftlog.machine.call_errors import SessionLost as SessionLost
 lazy from raftlog.machine.call_errors import Skipped as Skipped
 lazy from raftlog.machine.calls import encode_call as encode_call
 lazy from raftlog.machine.errors import MachineError as MachineError
+lazy from raftlog.machine.errors import UniqueViolation as UniqueViolation
 lazy from raftlog.machine.event import NOW as NOW
 lazy from raftlog.machine.event import Event as Event
 lazy from raftlog.machine.event import Position as Position

@@ -203,7 +203,8 @@ def is_declared(error: MachineError, errors: tuple[type[MachineError], ...], lev
 def error_decoder(errors: Sequence[type[MachineError]], where: str) -> Callable[[bytes], MachineError]:
     """Validate a method's declared errors, and return a function that decodes the body of an ERROR result.
 
-    The function also decodes subclasses of the declared errors, and raises ValueError for any other error.
+    The function also decodes subclasses of the declared errors, and `UniqueViolation`, because a release may add a
+    unique index while its clients keep their class. The function raises ValueError for any other error.
 
     Raises:
         MachineRefused: an error class cannot be encoded, or two have the same name.
@@ -230,7 +231,8 @@ def error_decoder(errors: Sequence[type[MachineError]], where: str) -> Callable[
 
     def read(body: bytes) -> MachineError:
         name = split_call(body)[0]
-        matches = (candidate for candidate in (*errors, *subclasses_of(errors)) if candidate.__name__ == name)
+        candidates = (*errors, *subclasses_of(errors), UniqueViolation)
+        matches = (candidate for candidate in candidates if candidate.__name__ == name)
         if (error := next(matches, None)) is None:
             raise ValueError(
                 f"{where} declares no error {name!r}, with which the nodes' class has rejected the call: upgrade the "
@@ -399,3 +401,20 @@ def union_of(alternatives: tuple[Any, ...]) -> Any:
     for alternative in alternatives[1:]:
         union |= alternative
     return union
+
+
+class UniqueViolation(MachineError):
+    """A command has left two rows with the same value in a unique `Index`, so the command has changed nothing.
+
+    `index` is the attribute's name, such as "by_email", and `value` is the `repr` of the duplicate, cut to 200
+    characters. The error does not reveal which row has the value. Over HTTP, the status is 409.
+
+    The commands of a class with a unique index need not declare this error. It is raised after the method has
+    returned, so the method cannot catch it. To handle a duplicate there, first ask `email in self.by_email`.
+    """
+
+    index: str
+    value: str
+
+    def __str__(self) -> str:
+        return f"the unique index {self.index} already has a row with {self.value}"

@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from raftlog.core.deployment import Code, Marked, Record
 from raftlog.core.ids import Index, Micros
-from raftlog.machine.atomic.indexes.violation import UniqueViolation
 from raftlog.machine.atomic.limits import TableLimitExceeded
+from raftlog.machine.errors import UniqueViolation
 from raftlog.machine.local_failure import CallInterrupted as CallInterrupted
 from raftlog.machine.local_failure import is_local
 from raftlog.machine.result import Kind, Result, refusal

@@ -13,7 +13,6 @@ from typing import Any, Final
 
 from raftlog.core.versions import LIMITS_RESULTS
 from raftlog.machine import inheritance
-from raftlog.machine.atomic.indexes.violation import UniqueViolation
 from raftlog.machine.atomic.limits import TableLimitExceeded
 from raftlog.machine.atomic.paging import answer_page_query
 from raftlog.machine.atomic.savepoints import Savepoint
@@ -21,7 +20,7 @@ from raftlog.machine.atomic.state import AtomicState
 from raftlog.machine.atomic.store import STORE, Store, store_of
 from raftlog.machine.atomic.table import Table
 from raftlog.machine.atomic.transaction import ABSENT, Mode
-from raftlog.machine.errors import encode_error
+from raftlog.machine.errors import UniqueViolation, encode_error
 from raftlog.machine.local_failure import LocalFailure
 from raftlog.machine.method import Method, QueryMethod
 from raftlog.machine.result import Kind, Result, refusal

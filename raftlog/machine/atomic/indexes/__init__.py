@@ -3,5 +3,4 @@
 - `index_type`: validates a declaration, and encodes its entries.
 - `stored_index`: the entries of one index, and how they are built from all rows.
 - `upkeep`: changes the entries together with their rows, and shows a call its own changes.
-- `violation`: the error of a command that breaks a unique index.
 """

@@ -19,7 +19,6 @@ import msgspec
 
 from raftlog.machine.atomic.indexes.index_type import IndexType
 from raftlog.machine.atomic.indexes.stored_index import StoredIndex
-from raftlog.machine.atomic.indexes.violation import UniqueViolation
 from raftlog.machine.atomic.limits import TableLimitExceeded
 from raftlog.machine.atomic.transaction import (
     ABSENT,
@@ -31,6 +30,7 @@ from raftlog.machine.atomic.transaction import (
     Transaction,
 )
 from raftlog.machine.atomic.value_codec import NO_ENCODING
+from raftlog.machine.errors import UniqueViolation
 from raftlog.machine.values.references import find_unreachable
 
 MIN_EXPOSED = 8

@@ -25,6 +25,15 @@ class Users(Machine):
         self.users[id] = User(email)
 
 
+class EarlierUsers(Machine):
+    name = "Users"
+    users: Table[int, User]
+
+    @command
+    def register(self, id: int, email: str) -> None:
+        self.users[id] = User(email)
+
+
 async def test_a_duplicate_is_a_typed_error_and_status_409(tmp_path):
     async with (
         member_of_all(tmp_path, Users, {}, http=HERE) as server,
@@ -41,3 +50,12 @@ async def test_a_duplicate_is_a_typed_error_and_status_409(tmp_path):
             "UniqueViolation",
             "by_email",
         )
+
+
+async def test_a_client_whose_class_lacks_the_index_gets_the_typed_error(tmp_path):
+    async with member_of_all(tmp_path, Users, {}) as server, Client([server.advertised]) as client:
+        await client.call(EarlierUsers.register, 1, "ann@example.com")
+        with pytest.raises(UniqueViolation) as caught:
+            await client.call(EarlierUsers.register, 2, "ann@example.com")
+        assert (caught.value.index, caught.value.value) == ("by_email", "'ann@example.com'")
+        await client.call(EarlierUsers.register, 2, "bob@example.com")
