@@ -31,6 +31,7 @@ from raftlog import (
     query,
 )
 from raftlog.checks.detectors.key_access import watching_keys
+from raftlog.machine.applying.faults import error_in
 from raftlog.machine.atomic import limits
 from raftlog.machine.atomic.indexes.index_type import IndexType
 from raftlog.machine.atomic.paging import PageQuery, TablePage
@@ -290,6 +291,11 @@ def test_a_duplicate_changes_nothing_and_a_swap_works():
     assert (machine.by_email.key_of("u1"), machine.by_email.key_of("u2")) == (2, 1)
 
 
+def test_the_report_of_a_failed_timer_names_the_index_but_not_the_value():
+    error = error_in(filled().apply(encode_call(Users.put, 9, "u1", 9), Context()))
+    assert str(error) == "UniqueViolation in by_email"
+
+
 def test_none_is_no_duplicate_and_identifies_no_row():
     machine = filled()
     machine.put(1, None, 1)
@@ -464,6 +470,14 @@ def test_shards_reject_a_unique_index_without_their_key():
     context._shard = ShardNumbers(0, 2)
     with pytest.raises(TypeError, match="cannot see the rows of other shards"):
         OneEmail().apply(encode_call(Teams.join, HERE, "a"), context)
+
+
+def test_a_part_of_the_key_is_no_shard_key_without_the_mark():
+    class Unmarked(Teams):
+        guests: Table[tuple[str, int], User]
+        guests_by_email = Index("guests", 0, "email", unique=True)
+
+    assert "Unmarked.guests_by_email is unique" in why_breaks_shards(Unmarked, {})
 
 
 def test_a_search_for_the_key_of_another_shard_fails():

@@ -194,7 +194,7 @@ def test_every_table_gets_a_name_of_its_own(tmp_path):
 
 def test_shards_may_have_the_same_key(tmp_path):
     shard = with_rows(int, int, {1: 2})
-    export(tmp_path, shard, shard)
+    assert [table.rows for table in export(tmp_path, shard, shard).tables] == [2]
     assert select(tmp_path, "select * from t") == [
         {"key": 1, "shard": f"shop.{n}", "value": 2} for n in (0, 1)
     ]

@@ -4,9 +4,11 @@ import json
 import sqlite3
 import sys
 from contextlib import closing
+from dataclasses import dataclass
 
 import pytest
 
+from raftlog import Index, Machine, Table, command
 from raftlog.client.cluster_file import reserve_ports
 from statemachines.kv import KeyValue
 from tests.support.polling import wait_until
@@ -92,6 +94,42 @@ def test_only_an_administrator_may_export(raft_cluster, tmp_path):
     flags = ["--tls-ca", tls.ca, "--tls-cert", tls.cert, "--tls-key", tls.key]
     assert "admin" in raftlog("export", *raft_cluster.addresses, "--to", tmp_path / "out.db", *flags).error
     assert not list(tmp_path.glob("out.db*"))
+
+
+@dataclass
+class User:
+    email: str
+    age: int
+
+
+class Users(Machine):
+    users: Table[int, User]
+    by_email = Index[str, int, User]("users", "email", unique=True)
+    by_age = Index[int, int, User]("users", "age")
+
+    @command
+    def put(self, id: int, email: str, age: int) -> None:
+        self.users[id] = User(email, age)
+
+
+class Unindexed(Users):
+    name = "Users"
+    by_email = by_age = None
+
+
+@pytest.mark.raft_cluster(machine=Users, in_process=True)
+def test_indexes_are_not_exported(raft_cluster, tmp_path):
+    rows, file = [(1, "bob", 30), (2, "ann", 30), (3, "eve", 20)], tmp_path / "out.db"
+    with raft_cluster.client() as client:
+        client.call_many(Users.put, rows)
+    words = ["export", *raft_cluster.addresses, "--to", file, "--replace"]
+    for options in ([], ["--with-secrets"], [f"--class={__name__}:Unindexed"]):
+        succeed(*words, *options)
+        with closing(sqlite3.connect(file)) as database:
+            tables = database.execute("select name from sqlite_schema where type = 'table' order by name")
+            assert tables.fetchall() == [("raftlog_export",), ("users",)]
+            assert database.execute("select * from users order by key").fetchall() == rows
+    assert "has no table 'by_age'" in raftlog(*words, "--table=by_age").error
 
 
 IN_A_TEST = """

@@ -9,6 +9,7 @@ import pytest
 from raftlog import ByKey, ConvertedFrom, Index, Machine, Owns, RenamedFrom, Table
 from raftlog.deploy.taking_over.takeover import Takeover
 from raftlog.machine.applying.applier import Applier
+from raftlog.machine.atomic.indexes import stored_index
 from raftlog.machine.atomic.indexes.stored_index import StoredIndex
 from raftlog.machine.atomic.table_stream import read_saved
 from raftlog.machine.routing.division import keep_keys, skip_foreign_rows
@@ -106,6 +107,16 @@ def test_a_duplicate_after_the_rehearsal_stops_the_crossing():
         takeover.restore(snapshot(old))
 
 
+def test_a_duplicate_is_found_across_two_batches_of_a_build():
+    old = filled(shop(), 4)
+    old.machine.rows[2].name = "n001"
+    with (
+        patch.object(stored_index, "_BATCH_ENTRIES", 2),
+        pytest.raises(SnapshotRefused, match="the keys 1 and 2"),
+    ):
+        take_over(old, shop(index=Index("rows", "name", unique=True)))
+
+
 def test_many_duplicates_and_a_long_value_are_described():
     old = filled(shop())
     for id, row in old.machine.rows.items():
@@ -136,6 +147,31 @@ def test_converted_rows_get_new_entries(row):
     (restored := new()).restore(snapshot(old.machine), 1)
     for machine in (take_over(old, new, accepts_loss=True).state.machine, restored):
         assert keys(machine.index) == list(range(100))
+
+
+def limited_to(max_size):
+    """Return a class whose hook limits the sizes. All such classes have the same types."""
+
+    def limit(self):
+        self.size = min(self.size, max_size)
+
+    row = make_dataclass("Row", [("name", str), ("size", int)], namespace={"__post_init__": limit})
+    return shop(Table[int, row], index=Index("rows", "size"))
+
+
+def test_a_changed_hook_gives_new_entries_although_the_types_and_the_size_stay():
+    old, new = filled(limited_to(0)), limited_to(-2)
+    (restored := new()).restore(snapshot(old.machine), 1)
+    for machine in (take_over(old, new, accepts_loss=True).state.machine, restored):
+        assert [key for key, _ in machine.index.find(-2)] == [0, 1, 2]
+
+
+def test_a_kept_index_is_not_built_in_the_crossing_when_a_late_row_is_converted(computed):
+    old, takeover = filled(limited_to(9)), Takeover(Applier(limited_to(5)), accepts_loss=True)
+    takeover.rehearse(snapshot(old))
+    old.machine.rows[1].size = 7
+    assert [key for key, _ in takeover.restore(snapshot(old)).state.machine.index.find(5)] == [1]
+    assert computed.call_count == 2
 
 
 @pytest.mark.parametrize("between", [Table[int, Row], dict[int, Row]])
