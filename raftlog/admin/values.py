@@ -64,6 +64,7 @@ class TableStatus(msgspec.Struct, frozen=True, kw_only=True):
     rows: int
     bytes: int
     """The size of the encoded keys and values. The file is larger."""
+    is_index: bool = False
 
 
 class SplitStatus(msgspec.Struct, frozen=True, kw_only=True):

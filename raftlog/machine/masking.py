@@ -6,7 +6,7 @@ value that was decoded without its type gets it from this module.
 
 from collections.abc import Collection, Iterable
 from functools import cache
-from typing import Any, Final
+from typing import Any
 
 from msgspec import inspect as shapes
 
@@ -15,11 +15,9 @@ from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import StateMachine
 from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.machine.values.nodes import ModelType, children
+from raftlog.machine.values.object_fields import MASK
 from raftlog.machine.values.serialization import split_call
 from raftlog.machine.values.type_tree import type_tree
-
-MASK: Final = "**********"
-"""The text that pydantic shows for a secret."""
 
 
 def masked_call(machine: type[StateMachine], body: bytes) -> list[Any]:

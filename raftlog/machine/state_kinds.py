@@ -4,6 +4,7 @@ Code outside `raftlog.machine` never asks for the kind. It asks `traits_of` a cl
 uses an instance through `access_to`. The kinds overlap: an atomic class has attributes, and its tables are in files.
 """
 
+import re
 from collections.abc import Callable, Collection, Generator, Hashable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
@@ -188,6 +189,10 @@ class StateAccess:
         """Return the rows and bytes of each table and index."""
         return {}
 
+    def index_names(self) -> frozenset[str]:
+        """Return the names in `table_sizes` that belong to indexes."""
+        return frozenset()
+
     def digested_size(self, estimate: int) -> int:
         """Return the bytes that a digest reads, given an estimate of the whole state's encoded size."""
         return estimate
@@ -344,3 +349,8 @@ def table_names(machine: type[StateMachine]) -> tuple[str, ...]:
 def is_atomic(machine: type) -> bool:
     """Return whether a class keeps its attributes as bytes between calls."""
     return bool(getattr(unwrapped_class(machine), "_raftlog_atomic", False))
+
+
+def is_about_indexed_rows(report: str) -> bool:
+    """Return whether a node's report says that stored rows cannot be in an index."""
+    return re.search(r"the index \S+ (is unique, but rows|cannot hold the row)", report) is not None

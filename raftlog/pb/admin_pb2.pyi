@@ -1814,6 +1814,7 @@ class TableStatus(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     ROWS_FIELD_NUMBER: _builtins.int
     BYTES_FIELD_NUMBER: _builtins.int
+    IS_INDEX_FIELD_NUMBER: _builtins.int
     group: _builtins.int
     machine: _builtins.str
     """the name of the state machine or shard"""
@@ -1821,6 +1822,7 @@ class TableStatus(_message.Message):
     rows: _builtins.int
     bytes: _builtins.int
     """of the encoded keys and values"""
+    is_index: _builtins.bool
     def __init__(
         self,
         *,
@@ -1829,10 +1831,11 @@ class TableStatus(_message.Message):
         name: _builtins.str = ...,
         rows: _builtins.int = ...,
         bytes: _builtins.int = ...,
+        is_index: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "group", b"group", "machine", b"machine", "name", b"name", "rows", b"rows"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "group", b"group", "is_index", b"is_index", "machine", b"machine", "name", b"name", "rows", b"rows"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

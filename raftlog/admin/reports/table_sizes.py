@@ -43,14 +43,15 @@ def _describe(tables: Sequence[TableStatus]) -> Iterator[str]:
     for table in tables:
         by_table.setdefault((machine_name_in(table.machine), table.name), []).append(table)
     for (machine, name), shards in by_table.items():
-        total = f"table {name} of {machine}: {_size(*shards)} in {len(shards)} shards"
+        kind = "index" if shards[0].is_index else "table"
+        total = f"{kind} {name} of {machine}: {_size(*shards)} in {len(shards)} shards"
         if len(shards) > _LISTED_SHARDS:
             largest = max(shards, key=lambda shard: shard.bytes)
             yield f"{total}; the largest, {largest.machine}, has {_size(largest)}"
             continue
         if len(shards) > 1:
             yield total
-        yield from (f"table {name} of {shard.machine}: {_size(shard)}" for shard in shards)
+        yield from (f"{kind} {name} of {shard.machine}: {_size(shard)}" for shard in shards)
 
 
 def _size(*tables: TableStatus) -> str:

@@ -53,6 +53,7 @@ def command(
       raftlog tables orders --start 100 --stop 200
       raftlog tables messages --prefix '["lobby", 7]' --json
       raftlog tables by_customer --prefix '["ann"]'
+      raftlog tables by_email --prefix '[null]'      # the field is None
     """
     if table is None and (prefix or start or stop or cursor):
         raise click.UsageError("--prefix, --start, --stop and --cursor need a TABLE")

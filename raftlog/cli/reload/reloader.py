@@ -19,6 +19,7 @@ from raftlog.client.cluster_file import ClusterFailed
 from raftlog.machine.code.sources import BUNDLED
 from raftlog.machine.routing.directory import ServedMachine
 from raftlog.machine.routing.naming import MachineFlag, default_name
+from raftlog.machine.state_kinds import is_about_indexed_rows
 from raftlog.node.reporting.conditions import Problem
 from raftlog.util.tracebacks import traceback_lines
 from raftlog.util.waiting import WaitReporter
@@ -122,7 +123,7 @@ class Reloader:
         try:
             await self._cluster.deploy(seconds=_DEPLOY_SECONDS)
         except ClusterFailed as error:
-            self._report_failure([str(error)], "correct the class, or start again with --fresh")
+            self._report_failure([str(error)], _remedy_for(error))
             await self._go_back(old)
             return
         self._has_failed = False
@@ -184,3 +185,9 @@ class Reloader:
                 [n for n in cluster.members if spares.running[cluster.log_of(n)] is not old]
             )
             await cluster.until_serving()
+
+
+def _remedy_for(error: ClusterFailed) -> str:
+    if is_about_indexed_rows(str(error)):
+        return "correct those rows, and save the file again"
+    return "correct the class, or start again with --fresh"

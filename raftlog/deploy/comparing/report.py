@@ -13,9 +13,10 @@ from raftlog.deploy.comparing.diff import Difference, call_pairs, type_pairs
 from raftlog.deploy.comparing.replay import RecordedCommand
 from raftlog.deploy.comparing.schema import Dependency, MethodSchema, Schema, TypeSchema
 from raftlog.deploy.taking_over.losses import WRITE_MIGRATION
-from raftlog.machine.masking import MASK, masked_arguments
+from raftlog.machine.masking import masked_arguments
 from raftlog.machine.saving.attributes import MIGRATION_ADVICE
 from raftlog.machine.typed_machine import method_name_in
+from raftlog.machine.values.object_fields import MASK
 from raftlog.machine.values.serialization import split_call
 
 _MAX_SHOWN = 120

@@ -108,5 +108,6 @@ class TableTakeover:
                 index.check_unique()
             except IndexRejected as error:
                 raise SnapshotRefused(
-                    f"{error}. Correct those rows while the previous release serves, or change the index"
+                    f"{error}. Correct those rows while the previous release serves, or change the index. After a "
+                    "restore, first restore the backup with the class that wrote it, and correct the rows there"
                 ) from None

@@ -129,6 +129,9 @@ class AtomicAccess(StateAccess):
     def table_sizes(self) -> dict[str, tuple[int, int]]:
         return {name: (rows.count, rows.size) for name, rows in self._store.all_rows.items()}
 
+    def index_names(self) -> frozenset[str]:
+        return frozenset(self._store.indexes)
+
     def digested_size(self, estimate: int) -> int:
         return self._attribute_bytes(estimate)  # each table has a running digest
 

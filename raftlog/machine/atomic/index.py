@@ -3,7 +3,7 @@
 import heapq
 from collections.abc import Iterator
 from functools import cached_property
-from typing import Any, ClassVar, Never, Self, TypeVar, get_args, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Never, Self, TypeVar, get_args, overload
 
 from raftlog.machine.atomic.indexes.index_type import Declaration
 from raftlog.machine.atomic.indexes.stored_index import StoredIndex
@@ -37,6 +37,8 @@ class Index[F, K, V]:
       fields change, before the loop gets there.
     - Searching for a value of the wrong type raises `TypeError`. A command fails with `TypeError` if it stores NaN in
       an indexed field, and with `TableLimitExceeded` if the fields of a row exceed 4 KiB together.
+    - Give all datetimes of a field a time zone, or none. A range that would compare both kinds raises `TypeError`.
+    - `raftlog tables` hides an index on a field that has `repr=False` or begins with an underscore.
     - A subclass inherits the indexes, and removes one by setting its name to None.
 
     A command that ends with a duplicate in a `unique` index fails with `UniqueViolation`. Until then, duplicates may
@@ -89,6 +91,19 @@ class Index[F, K, V]:
     def __contains__(self, value: F) -> bool:
         """Return whether a row has this value. No row is decoded."""
         return any(self._entries(self._equal_to(value)))
+
+    if not TYPE_CHECKING:  # type checkers must still reject these operations
+
+        def __iter__(self, *_: object) -> Never:
+            raise TypeError(
+                f"{self._name} is an index, not a mapping: use `range()` for all rows, `count_range()` for their "
+                "number, and `find(value)`, or `get(value)` in a unique index, for the rows with a value"
+            )
+
+        __len__ = __getitem__ = __iter__
+
+        def __bool__(self) -> bool:
+            return True
 
     def get(self, value: F, /) -> V | None:
         """Return the row with this value in a unique index, or None. A value with None identifies no row.
@@ -156,7 +171,8 @@ class Index[F, K, V]:
         ranges = self._between(start, stop, prefix)
         if after is not None:
             if not isinstance(after, tuple) or len(after) != 2:
-                raise TypeError(f"`after` takes the value and the key of a row, not {after!r:.60}")
+                shown = self._parts[2].type.describe_argument(after)
+                raise TypeError(f"`after` takes a tuple of the value and the key of a row, not {shown}")
             ranges = self._after(ranges, after[0], after[1], reverse)
         return self._rows(ranges, reverse)
 
@@ -210,8 +226,12 @@ class Index[F, K, V]:
         low = max(low, kind.pack(first))
         high = high if stop is None else min(high, kind.pack(last))
         for other in (*kind.incomparable(first), *kind.incomparable(last)):
-            if any(self._entries([(other, other + END)])):
-                raise TypeError(f"the range of {kind.place} compares datetimes with and without a time zone")
+            if entry := next(self._entries([(other, other + END)]), None):
+                raise TypeError(
+                    f"the range of {kind.place} compares datetimes with and without a time zone: one is a bound, and "
+                    f"the other is in the row with the key {kind.table.keys.unpack(kind.key_in(entry))!r:.200}. "
+                    "Give all of them a time zone, as with `.replace(tzinfo=UTC)`"
+                )
         ranges = []
         for gap_start, gap_stop in kind.none_ranges(last):
             ranges.append((low, min(high, gap_start)))

@@ -9,6 +9,8 @@ MAX_ROW_BYTES: Final = 16 << 20
 MAX_CHANGED_BYTES: Final = 64 << 20
 ROW_OVERHEAD: Final = 200
 """The bytes that are charged for a changed row's objects in memory, in addition to its key and value."""
+INDEXED_BY: Final = " by "
+"""Separates an index from its fields in `TableLimitExceeded.table`."""
 
 
 class TableLimitExceeded(MachineError):
@@ -23,7 +25,8 @@ class TableLimitExceeded(MachineError):
     of removed rows go with the last snapshot that holds them, so run `raftlog snapshot` twice if other programs need
     that space.
 
-    The commands of a class with tables need not declare this error. `size` and `limit` are in bytes.
+    The commands of a class with tables need not declare this error. `size` and `limit` are in bytes. If the
+    fields of an `Index` are too large, `part` is "key", and `table` names both, as in "Shop.by_email by 'email'".
     """
 
     table: str
@@ -32,7 +35,13 @@ class TableLimitExceeded(MachineError):
     limit: int
 
     def __str__(self) -> str:
-        if self.part == "key":
+        index, _, fields = self.table.partition(INDEXED_BY)
+        if self.part == "key" and fields:
+            subject, remedy = (
+                f"the value of {fields} in the index {index} has",
+                "shorten it, or index a hash of it",
+            )
+        elif self.part == "key":
             subject, remedy = f"a key of {self.table} has", "use a hash of it as the key"
         elif self.part == "row":
             subject, remedy = f"a row of {self.table} has", "spread it over several rows"

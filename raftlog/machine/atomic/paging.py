@@ -2,7 +2,7 @@
 
 As a query, a page has the consistency and the routing of any other read, but it needs the role `admin`. The query is no
 method of the class, so that it appears in no schema. Values leave the node only as the text that is shown, which hides
-a `SecretStr`.
+a `SecretStr`. Fields with `repr=False` are masked too.
 """
 
 import base64
@@ -26,7 +26,7 @@ from raftlog.machine.atomic.transaction import StoredTable
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.state_machine import PAGE_QUERY
 from raftlog.machine.values.nodes import children, classes_of, unwrapped
-from raftlog.machine.values.object_fields import field_names
+from raftlog.machine.values.object_fields import MASK, field_names, is_left_out_of_repr
 from raftlog.machine.values.ordered_sets import in_order
 from raftlog.machine.values.type_tree import type_tree
 
@@ -86,7 +86,7 @@ class TablePage(msgspec.Struct):
     json_rows: list[JsonRow] | None = None
     """None unless the query has `as_json`."""
     indexes: dict[str, ListedIndex] = {}
-    """The indexes of the tables in `sizes`, unless their names or fields begin with an underscore."""
+    """The indexes of the tables in `sizes`, unless their names begin with an underscore or they have a secret field."""
 
     @classmethod
     def decode_result(cls, body: bytes) -> TablePage:
@@ -109,7 +109,7 @@ def answer_page_query(machine: Any, body: bytes) -> Result | None:
     for name, index in store.indexes.items():
         source, fields, is_unique, _ = index.type.declared
         names = [each if isinstance(each, str) else f"key[{each}]" for each in fields]
-        if not any(each.startswith("_") for each in (name, source, *names)):
+        if not name.startswith("_") and not any(index.type.secrets):  # a cursor has the indexed value
             page.indexes[name] = ListedIndex(source, names, is_unique, index.rows.size)
     if asked.table in tables or asked.table in page.indexes:
         _fill_page(page, machine, asked)
@@ -222,7 +222,7 @@ def _fill_cells(page: TablePage, rows: list[tuple[bytes, Any, Any]]) -> None:
     page.columns = ["Key", *(["Value"] if names is None else names)]
     for _, key, value in rows:
         typed = _as_typed(key, _cell)
-        cells = [value] if names is None else [getattr(value, name) for name in names]
+        cells = [value] if names is None else [_shown_field(value, name) for name in names]
         page.rows.append(
             [msgspec.json.encode(typed).decode() if isinstance(typed, list) else typed, *map(_cell, cells)]
         )
@@ -232,7 +232,11 @@ def _fill_json(page: TablePage, rows: list[tuple[bytes, Any, Any]]) -> None:
     page.json_rows = []
     for cursor, key, value in rows:
         names = _public_fields(type(value))
-        data = _as_json(value) if names is None else {name: _as_json(getattr(value, name)) for name in names}
+        data = (
+            _as_json(value)
+            if names is None
+            else {name: _as_json(_shown_field(value, name)) for name in names}
+        )
         # Unlike msgspec, `json` can write a lone surrogate.
         page.json_rows.append(
             JsonRow(cursor.hex(), json.dumps(_as_typed(key, _as_json)), json.dumps(data), names is not None)
@@ -243,6 +247,11 @@ def _public_fields(cls: type) -> list[str] | None:
     """Return the fields whose names do not begin with an underscore, or None for a class without fields."""
     names = field_names(cls) or getattr(cls, "_fields", ())
     return [name for name in names if not name.startswith("_")] if names else None
+
+
+def _shown_field(row: Any, name: str) -> Any:
+    value = getattr(row, name)
+    return MASK if value is not None and is_left_out_of_repr(type(row), name) else value
 
 
 def _as_json(value: Any) -> Any:

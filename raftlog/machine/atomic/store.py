@@ -9,7 +9,7 @@ from typing import Any, Final, NoReturn, TypeVar, cast
 
 from raftlog.core.versions import COMMANDS_ARE_ATOMIC, LEVEL
 from raftlog.machine.atomic.indexes.index_type import IndexType
-from raftlog.machine.atomic.indexes.stored_index import StoredIndex
+from raftlog.machine.atomic.indexes.stored_index import IndexRejected, StoredIndex
 from raftlog.machine.atomic.indexes.upkeep import TableIndexes
 from raftlog.machine.atomic.records.key_codec import KeyCodec
 from raftlog.machine.atomic.records.record_file import TableFiles
@@ -235,6 +235,16 @@ class Store:
         try:
             self._store(standing)
             self.check_unique()
+        except IndexRejected as error:
+            outcome = (
+                "Some of those edits were already stored, so start with a new instance"
+                if standing.has_stored_early
+                else "All of those edits were undone in the tables"
+            )
+            raise MachineRefused(
+                f"{error}. The cause is not this call, but earlier direct edits, in `__init__` or outside any "
+                f"command. {outcome}"
+            ) from None
         except TypeError as error:
             raise MachineRefused(str(error)) from None
 

@@ -110,6 +110,7 @@ class OpenTable(msgspec.Struct):
     """For a loop's origin and direction, the key up to which all stored rows are removed. Keeps draining linear."""
     pending: Exposure | None = None
     """None until the call's first lookup in an index of the table."""
+    has_stored_early: bool = False
 
 
 class Upkeep(Protocol):
@@ -279,6 +280,11 @@ class Transaction:
             for key, data in changed:
                 table.rows.put(key, data)
 
+    @property
+    def has_stored_early(self) -> bool:
+        """Whether a bulk change has stored rows before its end, which a failure does not undo."""
+        return any(opened.has_stored_early for opened in self._tables.values())
+
     def _open(self, table: StoredTable) -> OpenTable:
         return self._tables.get(table) or self._tables.setdefault(table, OpenTable())
 
@@ -313,6 +319,7 @@ class Transaction:
             table.indexes.put_early(self, table, key, data)
         table.rows.put(key, data)
         opened = self._tables[table]
+        opened.has_stored_early = True
         opened.growth -= (data is not None) - (slot.stored is not None)
         opened.added, opened.removed_until = None, {}
 

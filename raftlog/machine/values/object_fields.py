@@ -7,7 +7,7 @@ import dataclasses
 from collections.abc import Iterable, Iterator
 from functools import cached_property
 from inspect import ismemberdescriptor
-from typing import Any, Self, get_origin
+from typing import Any, Final, Self, get_origin
 
 import msgspec
 from msgspec import inspect as shapes
@@ -15,6 +15,9 @@ from msgspec import inspect as shapes
 from raftlog.machine.values.models import is_model
 
 SCALAR_TYPES = frozenset((int, float, str, bytes, bool, type(None)))
+
+MASK: Final = "**********"
+"""The text that pydantic shows for a secret."""
 
 
 def field_names(kind: Any) -> tuple[str, ...]:
@@ -228,3 +231,14 @@ def _alternatives(nodes: Iterable[shapes.Type]) -> Iterator[shapes.Type]:
                 yield from _alternatives(types)
             case _:
                 yield node
+
+
+def is_left_out_of_repr(cls: Any, name: str) -> bool:
+    """Return whether a dataclass, a model or an attrs class declares a field with `repr=False`."""
+    declarations = (
+        getattr(cls, "__pydantic_fields__", {}).get(name),
+        getattr(cls, "__dataclass_fields__", {}).get(name),
+        getattr(getattr(cls, "__attrs_attrs__", None), name, None),
+    )
+    # attrs also takes a function, which may mask the value.
+    return any(getattr(each, "repr", True) is not True for each in declarations)

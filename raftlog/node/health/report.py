@@ -120,6 +120,9 @@ class NodeReport:
             timers_overdue=replica.timer_schedule.overdue,
             handlers=replica.handler_statuses(),
             tables=self._table_sizes(replica),
+            indexes=replica.apply_queue.table_watch.state.index_names()
+            if replica.state.may.query
+            else frozenset(),
             proposed=replica.proposals.unapplied_commands,
             reads=len(replica.reads.queue),
             queues=replica.proposals.queues,

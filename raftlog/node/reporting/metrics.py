@@ -152,6 +152,8 @@ class GroupMeasures(msgspec.Struct, frozen=True, kw_only=True):
     handlers: Sequence[HandlerStatus] = ()
     tables: Mapping[str, tuple[int, int]] = {}
     """The rows and bytes of each table; empty while the state is unusable, and for the parent of a split."""
+    indexes: frozenset[str] = frozenset()
+    """The names in `tables` that belong to indexes."""
     proposed: int
     """The number of commands that this node has proposed as leader and not applied yet."""
     reads: int

@@ -19,11 +19,10 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from msgspec import inspect as shapes
 
-from raftlog.machine.masking import MASK
 from raftlog.machine.values.codec import TYPE_KEY
 from raftlog.machine.values.models import is_model
 from raftlog.machine.values.nodes import OBJECT_TYPES, ModelType, children, classes_of, unwrapped, walk_type
-from raftlog.machine.values.object_fields import field_names
+from raftlog.machine.values.object_fields import MASK, field_names, is_left_out_of_repr
 from raftlog.machine.values.ordered_sets import in_order
 from raftlog.machine.values.type_tree import type_tree
 
@@ -122,7 +121,7 @@ class TableColumns:
             if name.startswith("_") and not self._with_secrets:
                 self._left_out.append(name)
                 continue
-            is_secret = not self._with_secrets and any(_is_left_out_of_repr(cls, name) for cls in classes)
+            is_secret = not self._with_secrets and any(is_left_out_of_repr(cls, name) for cls in classes)
             read = partial(_read_field, name, tuple(classes))
             yield Column(name, _declared_type(types[name]), read, is_field=True, is_secret=is_secret)
         if any(isinstance(record, ModelType) and record.extra is not None for record in records):
@@ -280,17 +279,6 @@ def _has_fields(cls: type) -> bool:
         return hasattr(cls, "_fields")
     is_record = issubclass(cls, msgspec.Struct) or dataclasses.is_dataclass(cls) or is_model(cls)
     return is_record or hasattr(cls, "__attrs_attrs__")
-
-
-def _is_left_out_of_repr(cls: Any, name: str) -> bool:
-    """Return whether a dataclass, a model or an attrs class declares a field with `repr=False`."""
-    declarations = (
-        getattr(cls, "__pydantic_fields__", {}).get(name),
-        getattr(cls, "__dataclass_fields__", {}).get(name),
-        getattr(getattr(cls, "__attrs_attrs__", None), name, None),
-    )
-    # attrs also takes a function, which may mask the value.
-    return any(getattr(each, "repr", True) is not True for each in declarations)
 
 
 def _json_text(data: Any) -> str:

@@ -203,7 +203,14 @@ def _tables(measures: NodeMeasures) -> Iterator[TableStatus]:
     for group in measures.groups:
         if (machine := names.get(id := group.status.group)) is not None:
             for name, (rows, size) in group.tables.items():
-                yield TableStatus(group=id, machine=machine, name=name, rows=rows, bytes=size)
+                yield TableStatus(
+                    group=id,
+                    machine=machine,
+                    name=name,
+                    rows=rows,
+                    bytes=size,
+                    is_index=name in group.indexes,
+                )
 
 
 def _why_not_ready(node: Node | None, start: StartProgress | None) -> str:

@@ -10,7 +10,8 @@ from raftlog import CheckFailed, Event, Machine, Table, check_upgrade, command, 
 from raftlog.checks.formatting import call_text
 from raftlog.deploy.taking_over.takeover import StateLost
 from raftlog.machine.applying.applier import Applier
-from raftlog.machine.masking import MASK, masked_call, masked_value
+from raftlog.machine.masking import masked_call, masked_value
+from raftlog.machine.values.object_fields import MASK
 from raftlog.recovery.archive.reading.commands import describe
 from raftlog.server.console.log_entries import entry_rows
 from tests.raftlog.deploy.taking_over.support import deployed, shop, take_over

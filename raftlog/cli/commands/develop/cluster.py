@@ -35,6 +35,7 @@ from raftlog.client.discovery import directory_flag, find_project
 from raftlog.machine.call_errors import CallError
 from raftlog.machine.routing.directory import ServedMachine
 from raftlog.machine.routing.naming import SHORT_NAMES, MachineFlag
+from raftlog.machine.state_kinds import is_about_indexed_rows
 from raftlog.machine.typed_machine import has_front_end
 from raftlog.transport.address import BadAddress
 from raftlog.transport.client.consistency import Level
@@ -416,9 +417,8 @@ async def until_serving(cluster: LocalCluster) -> None:
         except (ReplayDiffers, CodeRejected) as halted:  # `raftlog accept` needs the nodes to keep running
             if str(halted) != last_difference:
                 print_note(last_difference := str(halted))
-                print_note(
-                    "waiting: nothing may be served until you correct that. --fresh starts without data"
-                )
+                hint = "" if is_about_indexed_rows(last_difference) else ". --fresh starts without data"
+                print_note(f"waiting: nothing may be served until you correct that{hint}")
             await asyncio.sleep(1)
         except ClusterFailed as failed:  # the supervisor restarts the node
             print_note(f"{failed}; still waiting")

@@ -5,18 +5,21 @@ and ended like a part of a tuple key, and None is an empty part. So entries sort
 then by their keys. Snapshots and digests hold these bytes, so no release may change them.
 """
 
+import math
 from collections.abc import Callable, Iterator, Sequence
+from decimal import Decimal
 from typing import Any, Final, NamedTuple, get_args
 
 import msgspec
 import xxhash
 from msgspec import inspect as shapes
 
-from raftlog.machine.atomic.limits import MAX_KEY_BYTES, TableLimitExceeded
+from raftlog.machine.atomic.limits import INDEXED_BY, MAX_KEY_BYTES, TableLimitExceeded
 from raftlog.machine.atomic.records.key_codec import END, KeyCodec, key_codec
 from raftlog.machine.atomic.records.rows import Totals
 from raftlog.machine.atomic.transaction import TableType
 from raftlog.machine.values.nodes import OBJECT_TYPES, children, classes_of, unwrapped
+from raftlog.machine.values.object_fields import MASK, is_left_out_of_repr
 from raftlog.machine.values.renames import first_name
 from raftlog.machine.values.serialization import MachineRefused
 from raftlog.machine.values.type_tree import UnsupportedType, type_tree
@@ -77,6 +80,15 @@ class IndexType:
         names = ", ".join(field.stored_name for field in self.fields)
         self.stored_name = f"{NAME_PREFIX}{table_key}({names}){' unique' * declared.is_unique}"
         """The name in snapshots. It follows from what is indexed, so renaming the attribute changes nothing."""
+        self.secrets = [
+            declared.table.startswith("_")
+            or (
+                isinstance(each, str)
+                and (each.startswith("_") or is_left_out_of_repr(classes_of(row)[0], each))
+            )
+            for each in declared.fields
+        ]
+        """For each field, whether no message may show its values. That depends only on the class."""
         self.fits_shards = not declared.is_unique
         """Whether each shard can keep the index by itself."""
 
@@ -90,9 +102,15 @@ class IndexType:
         """Return the entry of a decoded row. Raises TypeError, AttributeError or `TableLimitExceeded`."""
         packed = b""
         for field in self.fields:
-            packed += _pack_part(field.codec, field.read(key, row))
+            value = field.read(key, row)
+            try:
+                packed += _pack_part(field.codec, value)
+            except TypeError:
+                name = self.declared.fields[self.fields.index(field)]
+                raise TypeError(f"its field {name!r} {_why_unsortable(field.cls, value)}") from None
         if len(packed) > MAX_KEY_BYTES:
-            raise TableLimitExceeded(self.place, "key", len(packed), MAX_KEY_BYTES)
+            names = ", ".join(map(repr, self.declared.fields))
+            raise TableLimitExceeded(f"{self.place}{INDEXED_BY}{names}", "key", len(packed), MAX_KEY_BYTES)
         return packed + key
 
     def key_in(self, entry: bytes) -> bytes:
@@ -106,11 +124,17 @@ class IndexType:
         packed = entry[: -len(self.key_in(entry))]
         return None if packed.startswith(_PART_END) or 2 * _PART_END in packed else packed
 
-    def value_in(self, entry: bytes) -> Any:
-        """Decode the value of an entry without None. That is a tuple if the index has several fields."""
-        parts = zip(self.fields, entry.split(_PART_END), strict=False)
-        values = tuple(field.codec.unpack(part.replace(b"\0\xff", b"\0")) for field, part in parts)
-        return values if len(values) > 1 else values[0]
+    def describe_value(self, entry: bytes) -> str:
+        """Return the `repr` of the value of an entry without None, with `MASK` for each secret field."""
+        values = tuple(
+            MASK if is_secret else field.codec.unpack(part.replace(b"\0\xff", b"\0"))
+            for field, is_secret, part in zip(self.fields, self.secrets, entry.split(_PART_END), strict=False)
+        )
+        return f"{values if len(values) > 1 else values[0]!r:.200}"
+
+    def describe_argument(self, value: object) -> str:
+        """Describe a wrong argument of a search: by its type, and by its `repr` unless that may have a secret."""
+        return f"the {type(value).__name__} {MASK if any(self.secrets) else f'{value!r:.60}'}"
 
     # -- searching
 
@@ -119,9 +143,12 @@ class IndexType:
         if (count := len(self.fields)) == 1:
             return (value,)
         if not isinstance(value, tuple) or len(value) > count or (is_whole and len(value) < count):
-            advice = ": to search by its first fields, pass `prefix=`" * is_whole
+            advice = ": to search by its first fields, pass `prefix=`" * (
+                is_whole and not isinstance(value, list)
+            )
             raise TypeError(
-                f"{self.place} needs a tuple of {'' if is_whole else 'up to '}{count} parts, not {value!r:.60}{advice}"
+                f"{self.place} needs a tuple of {'' if is_whole else 'up to '}{count} parts, "
+                f"not {self.describe_argument(value)}{advice}"
             )
         return value
 
@@ -133,7 +160,8 @@ class IndexType:
                 packed += _pack_part(field.codec, part)
             except TypeError:
                 raise TypeError(
-                    f"{self.place} needs a {field.cls.__name__} for {name!r}, not {part!r:.60}"
+                    f"{self.place} needs a value of type {field.cls.__name__} for {name!r}, "
+                    f"not {self.describe_argument(part)}"
                 ) from None
         return packed
 
@@ -177,6 +205,15 @@ def _pack_part(codec: KeyCodec, value: Any) -> bytes:
     if value is None or value is msgspec.UNSET:
         return _PART_END
     return codec.pack(value).replace(b"\0", b"\0\xff") + _PART_END
+
+
+def _why_unsortable(cls: type, value: object) -> str:
+    """Say why a codec has rejected a field's value, without showing the value."""
+    if (isinstance(value, float) and math.isnan(value)) or (isinstance(value, Decimal) and value.is_nan()):
+        return "is NaN, which has no order: check for NaN first"
+    if cls is int and isinstance(value, int):
+        return "is an integer of more than 127 bytes"
+    return f"needs a value of type {cls.__name__}, not {type(value).__name__}"
 
 
 def _row_field(name: Any, row: shapes.Type) -> IndexedField:

@@ -23,7 +23,7 @@ _MAX_NAMED: Final = 5
 
 
 class IndexRejected(TypeError):
-    """Stored rows cannot be in an index. The message names their keys."""
+    """Stored rows cannot be in an index. The message names their keys. `is_about_indexed_rows` recognizes it."""
 
 
 class StoredIndex:

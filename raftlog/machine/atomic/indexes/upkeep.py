@@ -238,7 +238,7 @@ def _check_unique(transaction: Transaction, index: StoredIndex, changes: dict[by
         if len(entries) > 1 and transaction.mode is Mode.BULK:
             raise index.duplicates([sorted(entries)], 1)
         if len(entries) > 1:
-            raise UniqueViolation(kind.name, f"{kind.value_in(value)!r:.200}")
+            raise UniqueViolation(kind.name, kind.describe_value(value))
 
 
 def _is_as_stored(table: StoredTable, slot: Slot) -> bool:

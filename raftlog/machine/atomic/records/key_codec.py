@@ -187,7 +187,8 @@ class _Tuple(KeyCodec):
 
 
 def _mismatch(expected: str, key: object) -> TypeError:
-    return TypeError(f"a key of this table needs a {expected}, not {key!r:.60}")
+    article = "an" if expected[0] in "aeioAEIO" else "a"
+    return TypeError(f"a key of this table needs {article} {expected}, not {key!r:.60}")
 
 
 def _pack_int(number: int) -> bytes:

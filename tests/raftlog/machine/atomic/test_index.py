@@ -30,7 +30,11 @@ from raftlog import (
     encode_call,
     query,
 )
+from raftlog.admin.reports.table_sizes import TABLE_SIZES
+from raftlog.admin.values import TableStatus
 from raftlog.checks.detectors.key_access import watching_keys
+from raftlog.cli.reload.reloader import _remedy_for
+from raftlog.client.cluster_file import ClusterFailed
 from raftlog.machine.applying.faults import error_in
 from raftlog.machine.atomic import limits
 from raftlog.machine.atomic.indexes.index_type import IndexType
@@ -230,17 +234,21 @@ def test_values_sort_as_in_python(values):
 def test_a_search_that_cannot_be_meant_raises():
     machine = filled()
     for search, problem in [
-        (lambda: machine.by_age.find("1"), "needs a int for 'age'"),
+        (lambda: machine.by_age.find("1"), "type int for 'age', not the str '1'"),
         (lambda: machine.by_status.find((Status.OPEN,)), "pass `prefix=`"),
         (lambda: machine.by_age.range(prefix=1), "have no prefixes"),
         (lambda: machine.by_age.range(after=1), "the value and the key"),
+        (lambda: machine.by_age.range(after=[1, 1]), "a tuple .* not the list"),
+        (lambda: list(machine.by_age), r"`range\(\)`"),
+        (lambda: len(machine.by_age), "count_range"),
+        (lambda: machine.by_email["u1"], r"`get\(value\)`"),
         (lambda: machine.by_age.get(1), "is not unique"),
     ]:
         with pytest.raises(TypeError, match=problem):
             search()
     row = msgspec.defstruct("Row", [("at", dt.datetime)])
     (times := indexed(row, "at")()).rows[1] = row(dt.datetime(2020, 1, 1, tzinfo=dt.UTC))
-    with pytest.raises(TypeError, match="with and without a time zone"):
+    with pytest.raises(TypeError, match=r"with and without a time zone.* the key 1\. Give"):
         times.index.range(dt.datetime(2020, 1, 1))  # noqa: DTZ001
 
 
@@ -255,12 +263,12 @@ def test_a_value_that_storing_converts_is_found_before_and_after():
 
 
 def test_a_value_that_no_index_can_hold_fails_the_command():
-    with pytest.raises(TableLimitExceeded, match=r"Scripted\.by_"):
+    with pytest.raises(TableLimitExceeded, match=r"value of .*'email' in the index Scripted\.by_"):
         (machine := filled()).put(1, "x" * 5000, 7)
     assert machine.aged(1) == [1]
     row = msgspec.defstruct("Row", [("value", float)])
     (numbers := indexed(row, "value")()).rows[7] = row(math.nan)
-    with pytest.raises(MachineRefused, match="the row with the key 7: NaN"):
+    with pytest.raises(MachineRefused, match="the row with the key 7: its field 'value' is NaN"):
         numbers.capture()
 
 
@@ -294,6 +302,43 @@ def test_a_duplicate_changes_nothing_and_a_swap_works():
 def test_the_report_of_a_failed_timer_names_the_index_but_not_the_value():
     error = error_in(filled().apply(encode_call(Users.put, 9, "u1", 9), Context()))
     assert str(error) == "UniqueViolation in by_email"
+
+
+@dataclass
+class Login:
+    site: str
+    token: str = field(repr=False)
+    _pin: str = ""
+
+
+@pytest.mark.parametrize("secret", ["token", "_pin"])
+def test_no_error_and_no_page_shows_a_secret_field(secret):
+    class Logins(indexed(Login, "site", secret, unique=True)):
+        @command
+        def add(self, id: int) -> None:
+            self.rows[id] = Login("shop", "hunter2", "hunter2")
+
+    (machine := Logins()).add(1)
+    with pytest.raises(UniqueViolation, match=r"\('shop', '\*+'\)"):
+        machine.add(2)
+    with pytest.raises(TypeError, match=r"not the bytes \*+$"):
+        machine.index.get(("shop", b"hunter2"))
+    for as_json in (False, True):
+        body = machine.query(PageQuery("rows", as_json=as_json).encode_call()).body
+        assert (b"shop" in body, b"hunter2" in body, TablePage.decode_result(body).indexes) == (
+            True,
+            False,
+            {},
+        )
+
+
+def test_a_duplicate_from_direct_edits_says_that_they_were_undone():
+    (machine := filled()).put(7, "u7", 7)
+    machine.users[8], machine.users[9] = User("u8"), User("u1")
+    with pytest.raises(MachineRefused, match=r"direct edits.*All of those edits were undone") as caught:
+        machine.put(6, "u6", 6)
+    assert list(machine.users) == [0, 1, 2, 3, 4, 7]
+    assert "--fresh" not in _remedy_for(ClusterFailed(str(caught.value)))
 
 
 def test_none_is_no_duplicate_and_identifies_no_row():
@@ -438,6 +483,24 @@ def test_pages_follow_an_index():
     assert listed("by_status", prefix="open", stop='["open", "u10"]') == [5, 0, 1]
     assert page("by_age", start="x").problem.startswith("this is no value of by_age")
     assert (list(page("").sizes), str(page("").indexes["by_email"])) == (["users"], "users by email (unique)")
+
+
+def test_the_status_names_an_index_as_such():
+    tables = [
+        TableStatus(
+            group=0,
+            machine="m",
+            name=name,
+            rows=1,
+            bytes=1,
+            is_index=name in access_to(Users()).index_names(),
+        )
+        for name in ("users", "by_age")
+    ]
+    assert [line.partition(" of")[0] for line in TABLE_SIZES.describe(tables)] == [
+        "table users",
+        "index by_age",
+    ]
 
 
 # -- shards

@@ -19,7 +19,7 @@ import pytest
 from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, SecretStr
 
 from raftlog import Machine, Table
-from raftlog.machine.masking import MASK
+from raftlog.machine.values.object_fields import MASK
 from raftlog.recovery.backup.table_columns import unique_names
 from raftlog.recovery.backup.table_export import CannotExport, Source, TableExport, new_database
 from raftlog.recovery.backup.writer import CannotWrite
