@@ -10,7 +10,7 @@ The public API, by task:
   `UniqueViolation` (`raftlog docs tables`).
 - Give a state machine its own files: `KeepsFiles`, `SharesFiles`. Keep ids when a command is undone: `KeepsIds`,
   `Undo`.
-- Say how a split divides the state: `ByKey`, `Copied`, `Owns`, `NotDivisible` (`raftlog docs splitting`).
+- Say how a split divides the state: `ByKey`, `Copied`, `Owns` (`raftlog docs splitting`).
 - Rename a field, or change its type: `RenamedFrom`, `ConvertedFrom` (`raftlog docs class-upgrades`).
 - Test a state machine: `check_machine`, and after a change `check_upgrade`.
 - Start a cluster on this host: `LocalCluster`.
@@ -78,6 +78,7 @@ lazy from raftlog.machine.errors import MachineError as MachineError
 lazy from raftlog.machine.errors import UniqueViolation as UniqueViolation
 lazy from raftlog.machine.event import NOW as NOW
 lazy from raftlog.machine.event import Event as Event
+lazy from raftlog.machine.event import Now as Now
 lazy from raftlog.machine.event import Position as Position
 lazy from raftlog.machine.handler import Delivery as Delivery
 lazy from raftlog.machine.handler import handler as handler
@@ -90,7 +91,6 @@ lazy from raftlog.machine.optional.protocols import SharesFiles as SharesFiles
 lazy from raftlog.machine.optional.undo import Undo as Undo
 lazy from raftlog.machine.result import Kind as Kind
 lazy from raftlog.machine.result import Result as Result
-lazy from raftlog.machine.routing.division import NotDivisible as NotDivisible
 lazy from raftlog.machine.routing.division import Owns as Owns
 lazy from raftlog.machine.saving.marks import ByKey as ByKey
 lazy from raftlog.machine.saving.marks import Copied as Copied

@@ -12,7 +12,7 @@
 - Make a written file durable: `sync_file`.
 - Take and print durations and sizes: `Duration`, `to_seconds`, `format_duration`, `format_size`, and the flag types
   `Seconds` and `RetentionLimit`.
-- Annotate a parameter that takes `NOW`: `Now`. Filter the warning of a check that stops early:
+- Reject a split: `NotDivisible`. Filter the warning of a check that stops early:
   `IncompleteCheckWarning`.
 - Define exceptions that can be pickled: `Portable`.
 - Run background work in another process: `Worker`, `ParentProcess`.
@@ -27,7 +27,6 @@ lazy from raftlog.client import BlockingCalls as BlockingCalls
 lazy from raftlog.machine.call_errors import OutOfOrder as OutOfOrder
 lazy from raftlog.machine.calls import decode_result as decode_result
 lazy from raftlog.machine.event import EmittedTooMuch as EmittedTooMuch
-lazy from raftlog.machine.event import Now as Now
 lazy from raftlog.machine.event import parse_start as parse_start
 lazy from raftlog.machine.local_failure import LocalFailure as LocalFailure
 lazy from raftlog.machine.optional.leader_view import LeaderView as LeaderView
@@ -47,6 +46,7 @@ lazy from raftlog.machine.optional.protocols import LogClock as LogClock
 lazy from raftlog.machine.optional.protocols import QuotaUsage as QuotaUsage
 lazy from raftlog.machine.optional.protocols import ReadsLogClock as ReadsLogClock
 lazy from raftlog.machine.optional.protocols import WithholdsEvents as WithholdsEvents
+lazy from raftlog.machine.routing.division import NotDivisible as NotDivisible
 lazy from raftlog.machine.shard_key import NotShardable as NotShardable
 lazy from raftlog.machine.shard_key import has_shard_tag as has_shard_tag
 lazy from raftlog.machine.state_machine import AnswerBeside as AnswerBeside

@@ -6,8 +6,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Literal, NamedTuple, Self, TypeAlias
 
-from raftlog import Client, HistoryChanged, Level, Position, Subscription, shard_of_key
-from raftlog.extend import Now
+from raftlog import Client, HistoryChanged, Level, Now, Position, Subscription, shard_of_key
 from statemachines.kv import BulkDeleted, Changed, Entry, Item, KeyValue, Listing, Page
 
 KeyEvent: TypeAlias = Changed | BulkDeleted

@@ -22,10 +22,10 @@ from raftlog import (
     FrontEndRoute,
     HttpRefused,
     Level,
+    Now,
     Position,
     parse_duration,
 )
-from raftlog.extend import Now
 from statemachines.kv import (
     MAX_OPERATIONS,
     MAX_TTL,

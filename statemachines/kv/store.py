@@ -9,8 +9,8 @@ from typing import Any, ClassVar
 import msgspec
 from sortedcontainers import SortedList
 
-from raftlog import ANY_SHARD, Context, Machine, Method, NotDivisible, Owns, Undo, command, query
-from raftlog.extend import LogClock, QuotaUsage, has_shard_tag
+from raftlog import ANY_SHARD, Context, Machine, Method, Owns, Undo, command, query
+from raftlog.extend import LogClock, NotDivisible, QuotaUsage, has_shard_tag
 from raftlog.past.levels import RELEASE_0_3, RELEASE_0_4, RELEASE_0_5
 from statemachines.conversions import LogTime, Milliseconds, converting
 from statemachines.kv import arguments

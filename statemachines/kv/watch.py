@@ -20,10 +20,11 @@ from raftlog import (
     Compacted,
     HistoryChanged,
     Level,
+    Now,
     Position,
     Subscription,
 )
-from raftlog.extend import Duration, Now, has_shard_tag
+from raftlog.extend import Duration, has_shard_tag
 from statemachines.kv import BulkDeleted, Change, Changed, ChangePage, Item, KeyValue
 from statemachines.kv.follower import Follower, as_changes, load_items
 from statemachines.kv.follower import InitialScan as InitialScan

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
 
-from raftlog import BlockingClient, Client, Invocation, Level, Position
-from raftlog.extend import Now, Seconds, decode_text, format_duration, parse_start
+from raftlog import BlockingClient, Client, Invocation, Level, Now, Position
+from raftlog.extend import Seconds, decode_text, format_duration, parse_start
 from statemachines.cli_arguments import (
     KEY,
     ParsedType,

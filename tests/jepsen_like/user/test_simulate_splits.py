@@ -7,7 +7,8 @@ from typing import Annotated
 import pytest
 
 from jepsen_like import SimulationFailed, simulate
-from raftlog import ByKey, Context, Machine, MachineError, MachineRefused, NotDivisible, command, query
+from raftlog import ByKey, Context, Machine, MachineError, MachineRefused, command, query
+from raftlog.extend import NotDivisible
 
 USERS = "abcdefgh"
 BRIEF = {

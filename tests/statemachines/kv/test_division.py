@@ -2,10 +2,10 @@
 
 import pytest
 
-from raftlog import NotDivisible, encode_call, shard_of_key
+from raftlog import encode_call, shard_of_key
 from raftlog.checks.command_log import START, entry_for
 from raftlog.core.entry import Command, encode_commands
-from raftlog.extend import decode_result
+from raftlog.extend import NotDivisible, decode_result
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.builtin.sessions import Sessions
 from raftlog.machine.builtin.timer_table import command_to_fire
