@@ -17,7 +17,7 @@ from jepsen_like.sim.node.archiving.checks import open_final_archive
 from jepsen_like.sim.node.archiving.record import ArchiveRecord
 from jepsen_like.sim.node.clients.callers import Caller, ClientWorkload, run_client_process, run_on_hosts
 from jepsen_like.sim.node.clients.combined import CombinedWorkload
-from jepsen_like.sim.node.clients.journal_writers import JournalWriters
+from jepsen_like.sim.node.clients.journals.journal_writers import JournalWriters
 from jepsen_like.sim.node.context import client_address
 from jepsen_like.sim.node.hosts.codes import DeclaredCodes
 from jepsen_like.sim.node.hosts.host import Host

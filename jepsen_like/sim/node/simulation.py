@@ -26,7 +26,7 @@ from jepsen_like.sim.node.clients.callers import (
     run_on_hosts,
 )
 from jepsen_like.sim.node.clients.combined import CombinedWorkload
-from jepsen_like.sim.node.clients.journal_writers import JournalWriters
+from jepsen_like.sim.node.clients.journals.journal_writers import JournalWriters
 from jepsen_like.sim.node.clients.workloads import Workloads
 from jepsen_like.sim.node.disks.images import content_of, synced_content
 from jepsen_like.sim.node.disks.table_files import small_buffers

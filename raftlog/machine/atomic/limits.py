@@ -35,7 +35,7 @@ class TableLimitExceeded(MachineError):
     limit: int
 
     def __str__(self) -> str:
-        index, _, fields = self.table.partition(INDEXED_BY)
+        index, _, fields = str(self.table).partition(INDEXED_BY)
         if self.part == "key" and fields:
             subject, remedy = (
                 f"the value of {fields} in the index {index} has",

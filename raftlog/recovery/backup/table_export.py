@@ -7,13 +7,11 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
-from typing import Any, Final, NamedTuple, get_args
+from typing import Final, NamedTuple
 
 from raftlog.core.ids import Index
-from raftlog.machine.saving.marks import without_marks
+from raftlog.machine.declared_tables import declared_tables
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.typed_machine import Machine, state_annotations
-from raftlog.machine.values.type_tree import is_table
 from raftlog.recovery.backup.table_columns import Cell, TableColumns, unique_names
 from raftlog.recovery.backup.writer import PROVISIONAL_SUFFIX, CannotWrite
 from raftlog.storage.local_disk import sync_directory
@@ -142,18 +140,6 @@ class TableExport:
         self._create_table(table.name, table.columns)
         self._database.execute(f"insert into {name} select * from {former}")
         self._database.execute(f"drop table {former}")
-
-
-def declared_tables(machine: type[StateMachine]) -> dict[str, tuple[Any, ...]]:
-    """Return the types of the key and the value of each `Table` that a class annotates."""
-    if not issubclass(machine, Machine) or machine._state is None or not machine._state.table_names:
-        return {}
-    state, annotations = machine._state, state_annotations(machine)
-    return {
-        name: get_args(state.saved_types[name])
-        for name in state.table_names
-        if is_table(without_marks(annotations.get(name)))
-    }
 
 
 def select_tables(machine: type[StateMachine], wanted: Collection[str], *, with_secrets: bool) -> list[str]:

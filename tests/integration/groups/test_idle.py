@@ -87,7 +87,7 @@ async def test_idle_leader_keeps_its_lease_and_tells_of_a_commit_promptly(world:
     await use_lease(world, 1)
     for _ in range(50):
         await asyncio.sleep(0.037)
-        raft = leader._replicas[1].raft
+        raft = leader.replicas[1].raft
         raft.state.now = world.clock.monotonic()
         assert raft.role.has_lease
     async with client_of(world, "c", machine="purse1") as client:
@@ -165,7 +165,7 @@ async def test_state_of_a_removed_machine_is_freed_without_the_collector(world: 
     group = await add_machine(world, "notes", Notes)
     async with client_of(world, "c") as client:
         await client.call(Notes.note, "large")
-    state = weakref.ref(node_of(leader_in(world, group))._replicas[group].applier.machine)
+    state = weakref.ref(node_of(leader_in(world, group)).replicas[group].applier.machine)
     gc.disable()
     try:
         await remove_machine(world, "notes")

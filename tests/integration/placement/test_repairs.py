@@ -166,7 +166,7 @@ async def test_a_leader_gives_its_vote_to_no_node_that_the_other_voters_cannot_r
     [target] = set(world.hosts) - set(hosts_of(world, group))
     world.network.isolate(target.name, [host.name for host in others])
     await asyncio.sleep(15)
-    leader.node._followers[group]._successor = lambda: None  # as if the leaving node had won an election
+    leader.node.followers[group]._successor = lambda: None  # as if the leaving node had won an election
     placer, listed = leader_of(world).node.extension(Shards).placer, group_list(world)
     wanted = [host.id for host in (*others, target)]
     await placer._commit(

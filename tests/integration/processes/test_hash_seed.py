@@ -150,7 +150,7 @@ def test_a_node_starts_with_the_seed_in_its_directory_whatever_the_flags_of_pyth
 
 
 def test_a_seed_that_a_program_sets_after_its_start_does_not_count():
-    show = "from raftlog.util import hash_seed; print(hash_seed.current())"
+    show = "from raftlog.util.process import hash_seed; print(hash_seed.current())"
     for setup, expected in ("", 77), ("import os; os.environ['PYTHONHASHSEED'] = '78'; ", 0):
         output = program_output([sys.executable, "-c", setup + show], cwd=ROOT, env={"PYTHONHASHSEED": "77"})
         assert int(output) == expected

@@ -21,7 +21,7 @@ DAY = 86_400 * SECOND
 
 
 def lag_of_log_time(world: SimulatedCluster) -> int:
-    role = node_of(leader_of(world))._replicas[META_GROUP].raft.role
+    role = node_of(leader_of(world)).replicas[META_GROUP].raft.role
     log_time = role.log_time_at(world.clock.monotonic())
     assert log_time is not None
     return world.clock.wall() - log_time

@@ -97,7 +97,7 @@ async def test_a_command_accepted_under_an_undone_raise_is_refused(world: Simula
     """It waits at a leader that steps down, and the raise is lost: the next leader's log has neither."""
 
     leader = node_of(await wait_for_leader(world))
-    replica = leader._replicas[META_GROUP]
+    replica = leader.replicas[META_GROUP]
     replica.command_versions._membership = None  # as it was before the entry was overwritten
     answers = submit(leader, [NEW])
     assert kinds(await answers.wait()) == {Kind.FAILED}

@@ -164,6 +164,6 @@ def test_async(async_raft_cluster): ...
 def test_a_failed_test_shows_the_log(tmp_path):
     (tmp_path / "test_failing.py").write_text(FAILING)
     shown = run_program([sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider"], cwd=tmp_path).stdout
-    assert all(text in shown for text in ("what the nodes wrote", "uses Client()", "1 failed, 1 error")), (
-        shown
-    )
+    assert all(
+        text in shown for text in ("what the nodes wrote", "uses Client()", "1 failed, ", ", 1 error")
+    ), shown

@@ -12,7 +12,7 @@ import asyncio, signal, sys
 from raftlog.recovery.backup.format import Header
 from raftlog.recovery.backup.writer import BackupWriter
 from raftlog.cli import main
-from raftlog.cli.commands import backup
+from raftlog.recovery.commands import backup
 
 async def back_up(operator, addresses, file, **options):
     with BackupWriter(file, Header(cluster=1, taken_at=1, release="1", groups=(0,))):

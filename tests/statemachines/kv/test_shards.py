@@ -29,7 +29,7 @@ KEYS = [f"k/{number:02}" for number in range(20)]
 
 @pytest.mark.parametrize("seed", range(5))
 def test_merged_pages_equal_those_of_a_single_store(seed, monkeypatch):
-    for module in kv.store, kv.paging, kv.sharding:
+    for module in kv.store, kv.state.paging, kv.sharding:
         monkeypatch.setattr(module, "PAGE_BYTES", 40)
     random, single, shards = Random(seed), KeyValue(), [KeyValue() for _ in range(3)]
     for _ in range(60):

@@ -5,8 +5,8 @@ from contextlib import suppress
 from jepsen_like.sim.machines.combined import BilledJournals
 from jepsen_like.sim.node.clients.callers import Caller, call_repeatedly
 from jepsen_like.sim.node.clients.combined import FeatureWorkload
-from jepsen_like.sim.node.clients.journal_history import reachable_keys, serving_groups
-from jepsen_like.sim.node.clients.journal_writers import journal_keys
+from jepsen_like.sim.node.clients.journals.journal_history import reachable_keys, serving_groups
+from jepsen_like.sim.node.clients.journals.journal_writers import journal_keys
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.verdict import Violation
 from raftlog.machine.call_errors import CallFailed, CallUnknown

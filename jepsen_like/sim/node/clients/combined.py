@@ -8,9 +8,9 @@ from typing import Protocol
 from jepsen_like.sim.machines.combined import MigratedJournals
 from jepsen_like.sim.machines.registry import classes_for
 from jepsen_like.sim.node.clients.callers import OVERTIME, Caller
-from jepsen_like.sim.node.clients.journal_history import final_state, serving_groups
-from jepsen_like.sim.node.clients.journal_watchers import JournalWatchers
-from jepsen_like.sim.node.clients.journal_writers import JournalWriters
+from jepsen_like.sim.node.clients.journals.journal_history import final_state, serving_groups
+from jepsen_like.sim.node.clients.journals.journal_watchers import JournalWatchers
+from jepsen_like.sim.node.clients.journals.journal_writers import JournalWriters
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.swarm.features import features_of

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 from jepsen_like.sim.node.clients.callers import Caller, call_repeatedly
 from jepsen_like.sim.node.clients.combined import FeatureWorkload
-from jepsen_like.sim.node.clients.journal_history import calling_by_name, reachable_keys
+from jepsen_like.sim.node.clients.journals.journal_history import calling_by_name, reachable_keys
 from jepsen_like.sim.plan import Plan
 from jepsen_like.sim.verdict import Violation
 from raftlog.machine.call_errors import CallFailed, CallUnknown

@@ -8,8 +8,12 @@ from jepsen_like.sim.machines.shelves import Program
 from jepsen_like.sim.machines.table_journals import TableJournals
 from jepsen_like.sim.node.clients.callers import Caller, call_repeatedly
 from jepsen_like.sim.node.clients.combined import FeatureWorkload
-from jepsen_like.sim.node.clients.journal_history import calling_by_name, reachable_keys, serving_groups
-from jepsen_like.sim.node.clients.journal_writers import journal_keys
+from jepsen_like.sim.node.clients.journals.journal_history import (
+    calling_by_name,
+    reachable_keys,
+    serving_groups,
+)
+from jepsen_like.sim.node.clients.journals.journal_writers import journal_keys
 from jepsen_like.sim.node.disks.table_files import FILE_READS
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Plan

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from jepsen_like.faults import Crash, Deploy, Skipped
 from jepsen_like.sim.machines.library import FIRST_VERSION, with_library
-from jepsen_like.sim.node.clients.journal_history import serving_groups
+from jepsen_like.sim.node.clients.journals.journal_history import serving_groups
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.node.nemesis.hosts import HostFaults, stop_gracefully

@@ -13,10 +13,10 @@ import msgspec
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
+from raftlog.admin.methods import METHODS
 from raftlog.core.versions import LEVEL
 from raftlog.node.membership.removal import Removed
 from raftlog.pb import admin_pb2 as pb
-from raftlog.server.admin_service import CALLS
 from tests.raftlog.server.fuzz import machines
 from tests.raftlog.server.fuzz.frames import call_unary
 from tests.raftlog.server.fuzz.harness import ADMIN, Request, Run, Target
@@ -51,10 +51,10 @@ class AdminRequests:
     def __call__(self) -> Request:
         values = self._values
         target = values.pick(self._member, self._member, self._waiting)
-        method = values.pick(*CALLS, "ChangeMembership", "ChangeMembership", "ReportArchive")
+        method = values.pick(*METHODS, "ChangeMembership", "ChangeMembership", "ReportArchive")
         if method == "Snapshot" and values.chance(0.8):  # each snapshot starts a process
             method = "ReadSnapshot"
-        message = self._fill(CALLS[method][0]())
+        message = self._fill(METHODS[method].request.kind())
         if values.chance(0.6):
             self._make_plausible(message, target)
         if method == "Initialise" and target is self._waiting:

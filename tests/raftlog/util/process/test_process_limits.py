@@ -66,7 +66,7 @@ except MemoryError:
 def test_a_process_with_merged_stacks_can_fork(memory):
     script = f"""
 import mmap, os
-from raftlog.util import process_limits
+from raftlog.util.process import process_limits
 
 def largest_mapping():
     ranges = [line.split()[0].split("-") for line in open("/proc/self/maps")]

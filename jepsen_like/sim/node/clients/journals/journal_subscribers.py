@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from jepsen_like.sim.machines.journals import Appended
 from jepsen_like.sim.node.clients.callers import Caller
-from jepsen_like.sim.node.clients.journal_history import JournalHistory
+from jepsen_like.sim.node.clients.journals.journal_history import JournalHistory
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.verdict import Violation
 from raftlog.client import Compacted

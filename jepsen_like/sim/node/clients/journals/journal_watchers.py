@@ -17,13 +17,13 @@ from jepsen_like.sim.node.clients.callers import (
     run_client_process,
     run_on_hosts,
 )
-from jepsen_like.sim.node.clients.journal_history import (
+from jepsen_like.sim.node.clients.journals.journal_history import (
     JournalHistory,
     has_key,
     reachable_keys,
     serving_groups,
 )
-from jepsen_like.sim.node.clients.journal_writers import JournalWriters, journal_keys
+from jepsen_like.sim.node.clients.journals.journal_writers import JournalWriters, journal_keys
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.hosts.host import Host
 from jepsen_like.sim.node.world import World

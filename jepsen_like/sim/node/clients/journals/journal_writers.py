@@ -12,7 +12,7 @@ from jepsen_like.sim.machines.combined import HANDLED, BilledJournals, DraftEndi
 from jepsen_like.sim.machines.journals import Journals
 from jepsen_like.sim.machines.registry import CLASSES
 from jepsen_like.sim.node.clients.callers import Caller, call_repeatedly
-from jepsen_like.sim.node.clients.journal_history import (
+from jepsen_like.sim.node.clients.journals.journal_history import (
     ALL_SHARDS,
     JournalHistory,
     Write,
@@ -20,7 +20,7 @@ from jepsen_like.sim.node.clients.journal_history import (
     reachable_keys,
     serving_groups,
 )
-from jepsen_like.sim.node.clients.journal_subscribers import JournalSubscribers
+from jepsen_like.sim.node.clients.journals.journal_subscribers import JournalSubscribers
 from jepsen_like.sim.node.group import SimGroup
 from jepsen_like.sim.node.world import World
 from jepsen_like.sim.plan import Plan
