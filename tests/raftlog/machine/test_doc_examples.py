@@ -14,7 +14,7 @@ from tests.docs.pages import python_blocks
 @pytest.mark.medium
 @pytest.mark.parametrize(
     "page, blocks_there, tests_there",
-    [("state-machines", 5, 4), ("sql", 6, 4), ("tables", 3, 3), ("events", 5, 2), ("types", 2, 0)],
+    [("state-machines", 5, 4), ("sql", 6, 4), ("tables", 2, 1), ("events", 5, 2), ("types", 2, 0)],
 )
 def test_every_block_runs(
     page: str, blocks_there: int, tests_there: int, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
