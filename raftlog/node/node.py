@@ -233,7 +233,7 @@ class Node:
         wal.yield_space(self._why_tables_need_space)
         self._drain = Drain(self, self.replicas, self.transfer, on_event)
         self.followers: dict[GroupId, MembershipFollower] = {}
-        """For each group except group 0, what changes the group's members. An extension may replace it."""
+        """The follower that changes the members of each listed group. An extension may replace a follower."""
         self._shards: dict[GroupId, tuple[int, int]] = {}
         """For each replica of a shard: its number, and the number of all shards."""
         self.reflected_before_move: dict[GroupId, Index] = {}

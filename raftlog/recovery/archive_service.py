@@ -132,10 +132,10 @@ class ArchiveService:
         kind, served = node.machines.class_of(group), node.machines.directory.of_group(group)
         if kind is None or served is None:
             raise CallRefused(Code.NOT_FOUND, f"the cluster lists no group {group}")
-        encoded_code, named = code, None
-        if encoded_code:
+        named = None
+        if code:
             try:
-                named = msgspec.msgpack.decode(encoded_code, type=ClassCode)
+                named = msgspec.msgpack.decode(code, type=ClassCode)
             except ValueError as error:
                 raise CallRefused(Code.INVALID_ARGUMENT, f"the code is malformed: {error}") from None
         elif node.stands_by(group):
@@ -153,16 +153,14 @@ class ArchiveService:
             classes=class_names(kind, kind.name)
             if group == META_GROUP and not node.machines.listed.topology[group].is_public
             else served.classes,
-            spec=named.spec if named is not None and encoded_code else spec_of_class(kind),
+            spec=named.spec if named is not None and code else spec_of_class(kind),
             release=__version__,
             sources_id=id,
             sources=tuple(SourceFile(*file) for file in files.items()),
             shards=served.shards,
             code="" if named is None else named.id,
             switched_at=switched_at,
-            snapshot=encode_manifest(await wait_for_copy(node, crossed[-1]))
-            if crossed and encoded_code
-            else b"",
+            snapshot=encode_manifest(await wait_for_copy(node, crossed[-1])) if crossed and code else b"",
         )
 
     def report_archive(self, report: ArchiveReport) -> ArchiveResponse:

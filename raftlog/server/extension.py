@@ -13,7 +13,7 @@ from raftlog.transport.peer.bulk import SnapshotRequest
 
 
 class AdminMethods(NamedTuple):
-    """What the admin methods of an add-on get from the service."""
+    """The parts of `OperatorService` that the admin methods of an add-on use."""
 
     running: Callable[[GroupId], Node]
     """Returns the running node, or raises `CallRefused` if there is none or it does not serve the group."""

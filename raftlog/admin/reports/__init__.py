@@ -1,4 +1,4 @@
-"""What operators read of a cluster: status, warnings and figures, derived from the status replies of its nodes.
+"""Derives a cluster's status, warnings and figures from the status replies of its nodes.
 
 - `figures`: how rows of figures are declared and shown.
 - `redundancy`: how many replicas of each group run and have caught up, and which nodes may stop.

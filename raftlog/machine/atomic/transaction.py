@@ -114,7 +114,7 @@ class OpenTable(msgspec.Struct):
 
 
 class Upkeep(Protocol):
-    """What a transaction tells the indexes of a table before it stores rows."""
+    """Updates the indexes of a table. A transaction calls it before storing rows."""
 
     def plan(
         self, transaction: Transaction, table: StoredTable, changed: Changes
@@ -126,7 +126,7 @@ class Upkeep(Protocol):
 
 
 class Exposure(Protocol):
-    """What a transaction tells the lookups in a table's indexes."""
+    """Lets the lookups in a table's indexes see the changes of the running transaction."""
 
     def expose(self, key: bytes) -> None:
         """Note that a row has been assigned, or that the call's code may change it from now on."""

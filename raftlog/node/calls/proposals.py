@@ -106,7 +106,7 @@ class ProposalQueue:
             ShardDeclaration(raft, self._applier, lambda: context.wal.listed),
             self.handlers,
         )
-        """What a leader writes to the log before its other commands, in this order."""
+        """The declarations that a leader appends before its other commands, in this order."""
         self._arrivals = ForwardDeduplicator()
         self._has_unchecked = False
         """Whether commands were queued while the node's class was not in force, and so were not validated."""

@@ -35,7 +35,7 @@ class Source(NamedTuple):
 
 
 class ExportedTable:
-    """One table of the file."""
+    """A table of the exported SQLite file."""
 
     def __init__(self, attribute: str, name: str, columns: TableColumns) -> None:
         self.attribute = attribute

@@ -1,1 +1,1 @@
-"""What the process of a server needs: its build, log, terminal, certificates, and limits on connections and errors."""
+"""Support for a server's process: build information, logging, certificates, connection limits and errors."""

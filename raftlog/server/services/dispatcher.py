@@ -404,7 +404,7 @@ class Dispatcher:
     # -- admitted calls of this node's replicas
 
     def observer_of(self, group: GroupId) -> CallObserver | None:
-        """Return the record of a group's calls, or None if this node has no replica."""
+        """Return the observer of a group's calls; None if this node has no replica, or nothing observes the replica."""
         return self.node.replica(group).call_observer if self.node.serves(group) else None
 
     def submit(self, group: GroupId, command: Command, done: Callable[[Result], None]) -> None:
