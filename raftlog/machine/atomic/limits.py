@@ -9,8 +9,6 @@ MAX_ROW_BYTES: Final = 16 << 20
 MAX_CHANGED_BYTES: Final = 64 << 20
 ROW_OVERHEAD: Final = 200
 """The bytes that are charged for a changed row's objects in memory, in addition to its key and value."""
-INDEXED_BY: Final = " by "
-"""Separates an index from its fields in `TableLimitExceeded.table`."""
 
 
 class TableLimitExceeded(MachineError):
@@ -26,21 +24,17 @@ class TableLimitExceeded(MachineError):
     that space.
 
     The commands of a class with tables need not declare this error. `size` and `limit` are in bytes. If the
-    fields of an `Index` are too large, `part` is "key", and `table` names both, as in "Shop.by_email by 'email'".
+    indexed fields of a row exceed 4 KiB together, `part` is "index", and `table` names the `Index`.
     """
 
     table: str
-    part: Literal["key", "row", "changes", "disk", "copy"]
+    part: Literal["key", "row", "changes", "disk", "copy", "index"]
     size: int
     limit: int
 
     def __str__(self) -> str:
-        index, _, fields = str(self.table).partition(INDEXED_BY)
-        if self.part == "key" and fields:
-            subject, remedy = (
-                f"the value of {fields} in the index {index} has",
-                "shorten it, or index a hash of it",
-            )
+        if self.part == "index":
+            subject, remedy = f"a value in the index {self.table} has", "shorten it, or index a hash of it"
         elif self.part == "key":
             subject, remedy = f"a key of {self.table} has", "use a hash of it as the key"
         elif self.part == "row":

@@ -14,7 +14,7 @@ import msgspec
 import xxhash
 from msgspec import inspect as shapes
 
-from raftlog.machine.atomic.limits import INDEXED_BY, MAX_KEY_BYTES, TableLimitExceeded
+from raftlog.machine.atomic.limits import MAX_KEY_BYTES, TableLimitExceeded
 from raftlog.machine.atomic.records.key_codec import END, KeyCodec, key_codec
 from raftlog.machine.atomic.records.rows import Totals
 from raftlog.machine.atomic.transaction import TableType
@@ -109,8 +109,7 @@ class IndexType:
                 name = self.declared.fields[self.fields.index(field)]
                 raise TypeError(f"its field {name!r} {_why_unsortable(field.cls, value)}") from None
         if len(packed) > MAX_KEY_BYTES:
-            names = ", ".join(map(repr, self.declared.fields))
-            raise TableLimitExceeded(f"{self.place}{INDEXED_BY}{names}", "key", len(packed), MAX_KEY_BYTES)
+            raise TableLimitExceeded(self.place, "index", len(packed), MAX_KEY_BYTES)
         return packed + key
 
     def key_in(self, entry: bytes) -> bytes:

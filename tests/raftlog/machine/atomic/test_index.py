@@ -263,7 +263,7 @@ def test_a_value_that_storing_converts_is_found_before_and_after():
 
 
 def test_a_value_that_no_index_can_hold_fails_the_command():
-    with pytest.raises(TableLimitExceeded, match=r"value of .*'email' in the index Scripted\.by_"):
+    with pytest.raises(TableLimitExceeded, match=r"a value in the index Scripted\.by_"):
         (machine := filled()).put(1, "x" * 5000, 7)
     assert machine.aged(1) == [1]
     row = msgspec.defstruct("Row", [("value", float)])
