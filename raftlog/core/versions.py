@@ -51,6 +51,8 @@ GUARDS_SQL_ROWS = 12
 """The first level at which `or replace` and drops run no foreign key actions that a program has not asked for."""
 COMPARES_LAYOUTS = 12
 """The first level at which no remembered result or pending timer reaches a class that has replaced a field of it."""
+SHARES_KEYS = 12
+"""The first level at which an idempotency key from one entrance rejects a different call at another entrance."""
 NAMES_DETAILS = 12
 """A switch also names the extras and builds of its libraries, and the libraries that raftlog needs too."""
 LIMITS_RESULTS = 12

@@ -6,8 +6,8 @@ top bit of `client_id` is set, which no session id has. A group below feature le
 rejects the command.
 
 A node's HTTP port sends all its callers' commands as one caller, and hashes each key together with its owner. Such a
-command also has a `key_alias`, by which the same command is recognized if its owner repeats it through another
-entrance, in either order. Different commands may use one key at different entrances.
+command also has a `key_alias`, by which the key is recognized if its owner uses it at another entrance, in either
+order. Another hash rejects the command there too: it may be the same call, as another release encodes it.
 
 A handler of events (`HANDLER`) derives its key from the call, so its `answered_below` holds a round instead, which
 rises whenever the handler has seen the command rejected. A later round runs a rejected command again; a delayed
@@ -16,7 +16,7 @@ event (`raftlog.machine.builtin.handler_commands`).
 """
 
 import hashlib
-from collections import OrderedDict, deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Final
@@ -25,7 +25,7 @@ import msgspec
 
 from raftlog.core.entry import HANDLER, Command, KeyId
 from raftlog.core.ids import Micros
-from raftlog.core.versions import COMPARES_LAYOUTS, LEVEL
+from raftlog.core.versions import COMPARES_LAYOUTS, LEVEL, SHARES_KEYS
 from raftlog.machine.builtin.handler_commands import CHUNK_PREFIX, CannotCompare, HandlerCommands
 from raftlog.machine.method import Call
 from raftlog.machine.result import Kind, Result, refusal
@@ -95,6 +95,7 @@ class IdempotencyKeys:
     - `_with_result` lists, in the same order, the keys whose results were not evicted. `_bytes` is the size of those
       results, and at most `max_bytes`.
     - `_aliases` leads from each record's alias and call to that record's key. No two records have both in common.
+    - `_alias_counts` has the number of records with each alias, and no zeros.
     """
 
     def __init__(self, max_keys: int, max_bytes: int) -> None:
@@ -104,6 +105,7 @@ class IdempotencyKeys:
         self._with_result: deque[KeyId] = deque()
         self._bytes = 0
         self._aliases: dict[tuple[KeyId, int], KeyId] = {}
+        self._alias_counts = Counter[KeyId]()
         self._handled = HandlerCommands()
 
     def __len__(self) -> int:
@@ -115,8 +117,8 @@ class IdempotencyKeys:
         """Return None if the command must be applied by `machine`, or else the result to respond with."""
         records = self._records
         self.remove_expired(now)
+        record = records.get(key := _key_of(command))
         if (typed := _target_of_handler(command, level, machine)) is not None:
-            record = records.get(key := _key_of(command))
             if record is not None and record.result.kind not in REJECTED:
                 self._handled.add(key, command, typed)  # the record may be from a lower feature level
             else:
@@ -125,12 +127,14 @@ class IdempotencyKeys:
                         return self._renew(earlier, now)
                 except CannotCompare:
                     return _MAY_HAVE_RUN
-        if (record := records.get(_key_of(command))) is not None:
+        if record is not None:
             if command.caller == HANDLER and level >= RELEASE_0_4:
                 return self._readmit(command, record, now)
             return record.result if record.call == command.answered_below else KEY_REUSED
         if level >= RELEASE_0_4 and (record := self._at_other_entrance(command)) is not None:
             return record.result
+        if level >= SHARES_KEYS and (command.key_alias in records or key in self._alias_counts):
+            return KEY_REUSED
         if len(records) >= self._max_keys:
             if self._oldest_age(now) < MIN_RETENTION:
                 return TABLE_FULL
@@ -188,6 +192,7 @@ class IdempotencyKeys:
         self._records[key] = record
         if record.alias is not None:
             self._aliases[record.alias, record.call] = key
+            self._alias_counts[record.alias] += 1
         if record.result.kind != Kind.ANSWER_GONE:
             self._with_result.append(key)
             self._bytes += len(record.result.body)
@@ -205,6 +210,8 @@ class IdempotencyKeys:
         record = self._records.pop(key)
         if record.alias is not None:
             del self._aliases[record.alias, record.call]
+            if others := self._alias_counts.pop(record.alias) - 1:
+                self._alias_counts[record.alias] = others
         if record.result.kind != Kind.ANSWER_GONE:
             self._with_result.remove(key)
             self._bytes -= len(record.result.body)

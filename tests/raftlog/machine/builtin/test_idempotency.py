@@ -2,6 +2,7 @@
 
 import asyncio
 from random import Random
+from typing import Annotated
 
 import msgspec
 import pytest
@@ -11,6 +12,7 @@ from raftlog import (
     CallError,
     CallFailed,
     Context,
+    ConvertedFrom,
     IdempotencyKeyReused,
     Machine,
     MachineError,
@@ -18,6 +20,7 @@ from raftlog import (
     query,
 )
 from raftlog.core.entry import HANDLER, OWN_NODE, AuthenticatedCommand, Command, encode_commands
+from raftlog.core.versions import SHARES_KEYS
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.builtin.idempotency import (
     KEY_REUSED,
@@ -128,11 +131,45 @@ def test_a_command_is_recognized_at_another_entrance_also_after_a_snapshot(order
     assert applier.apply(log.entry(second, step=RETENTION)) != result
 
 
-def test_entrances_share_only_the_same_command_of_the_same_caller():
-    log, applier = started()
+@pytest.mark.parametrize(("level", "marks"), [(SHARES_KEYS - 1, "abaa"), (SHARES_KEYS, "aaa")])
+def test_entrances_share_only_the_keys_of_the_same_caller(level, marks):
+    log, applier = Log(), Applier(Journal)
+    applier.apply(log.rise(level=level))
     calls = over_http("k", "a"), keyed("k", "b"), keyed("k", "a", caller=2), over_http("k", "a", owner=8)
     applier.apply(log.entry(*calls))
-    assert applier.machine.marks == ["a", "b", "a", "a"]
+    assert applier.machine.marks == [*marks]
+
+
+def from_number(number: int) -> str:
+    return str(number)
+
+
+class ConvertingJournal(Journal):
+    @command
+    def note(self, mark: Annotated[str, ConvertedFrom(from_number)]) -> str:
+        return Journal.note(self, mark)
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_key_runs_once_although_its_entrances_encode_a_converted_argument_differently(order):
+    log, applier = Log(), Applier(ConvertingJournal)
+    applier.apply(log.rise())
+    old, new = msgspec.msgpack.encode(["note", 5]), encode_call(ConvertingJournal.note, "5")
+    http = AuthenticatedCommand(*key_fields("7 k", new), MACHINE, 1, new, OWN_NODE, True, key_alias("k", 0))
+    first, second = [http, Command(*key_fields("k", old), MACHINE, 1, old)][::order]
+    result = applier.apply(log.entry(first))
+    applier.restore(list(applier.write(applier.capture())))
+    assert applier.apply(log.entry(second, first)) == [KEY_REUSED, *result]
+    assert applier.machine.marks == ["5"]
+    assert applier.apply(log.entry(second, step=RETENTION))[0].kind is Kind.OK
+
+
+def test_a_key_stays_used_until_the_last_record_with_its_alias_expires():
+    log, applier = started()
+    applier.apply(log.entry(over_http("k", "a")))
+    applier.apply(log.entry(over_http("k", "b", owner=8), step=RETENTION // 2))
+    assert applier.apply(log.entry(keyed("k", "c"), step=RETENTION // 2)) == [KEY_REUSED]
+    assert applier.apply(log.entry(keyed("k", "c"), step=RETENTION // 2))[0].kind is Kind.OK
 
 
 def test_below_level_8_an_alias_changes_neither_results_nor_snapshots():
