@@ -119,6 +119,8 @@ class Conversion(NamedTuple):
     """Why the reader must not decode the writer's bytes as they are, or "". A reason names a field."""
     is_rearranged: bool = False
     """Whether a field may have a new name, position or type, so that one side cannot read the other's values."""
+    is_reordered: bool = False
+    """Whether a field has a new position, so that a value may not show which of the two layouts it has."""
 
 
 def compare(writer: Part, reader: Part, path: str, removed: Collection[str] = ()) -> Conversion:
@@ -152,6 +154,7 @@ def compare(writer: Part, reader: Part, path: str, removed: Collection[str] = ()
         partial(fitting.whole, own=writer, accepted=reader, path=path),
         reason,
         is_replaced or _Gap.MOVED in gaps or _Gap.CONVERTED in gaps,
+        _Gap.MOVED in gaps,
     )
 
 

@@ -31,7 +31,7 @@ from raftlog.machine.applying.faults import (
     stops_applying,
 )
 from raftlog.machine.builtin.idempotency import FIRST_KEY_ID
-from raftlog.machine.builtin.sessions import NOT_RUN, Session, Sessions
+from raftlog.machine.builtin.sessions import GONE, NOT_RUN, Session, Sessions
 from raftlog.machine.builtin.tables import TABLES, Tables, runs_under_seal
 from raftlog.machine.builtin.timer_table import Timer
 from raftlog.machine.event import EventBuffer
@@ -48,7 +48,7 @@ from raftlog.machine.optional.protocols import (
     SharesFiles,
 )
 from raftlog.machine.optional.undo import Undo
-from raftlog.machine.releases.call_history import would_misread
+from raftlog.machine.releases.remembered_results import RememberedResults
 from raftlog.machine.result import Kind, Result, refusal
 from raftlog.machine.sandbox.calls import in_sandbox, sandbox_of
 from raftlog.machine.sandbox.queries import PresentClock
@@ -163,6 +163,7 @@ class CommandRunner:
         """Whether such an exception `needs_state_digest`."""
         self.stopped: ApplyStopped | None = None
         """The error that stopped applying, or None if the state is usable."""
+        self._remembered = RememberedResults(None)
         self.deployment: Deployment | None = None
         """The code in force at the current entry."""
         self.seal: Seal | None = None
@@ -306,13 +307,13 @@ class CommandRunner:
                 ordinal = len(results)
                 results.append(self._handle_fault(commands[ordinal], ordinal, error))
 
-    def _would_misread(self, command: Command, remembered: Result) -> bool:
-        return (
-            remembered.kind in (Kind.OK, Kind.ERROR)
-            and command.machine == MACHINE
-            and self.context.level >= COMPARES_LAYOUTS
-            and would_misread(self.machine, self.deployment, command.body, remembered)
-        )
+    def _remembered_for(self, command: Command) -> RememberedResults | None:
+        """Return the check for the result of a command's idempotency key, if the command needs that check."""
+        if command.machine != MACHINE or self.context.level < COMPARES_LAYOUTS:
+            return None
+        if self._remembered.deployment is not self.deployment:
+            self._remembered = RememberedResults(self.deployment)
+        return self._remembered
 
     def _run_one(self, command: Command, ordinal: int, index: Index, results: list[Result]) -> None:
         """Filter one command through the session table, dispatch it to its state machine, and append its result."""
@@ -328,8 +329,10 @@ class CommandRunner:
         if has_key:
             self.context.session = 0
             admitted = self.sessions.keys.admit(command, self.sessions.time, self.context.level, target)
-            if admitted is not None and self._would_misread(command, admitted):
-                admitted = Result(Kind.ANSWER_GONE)
+            if admitted is not None:
+                check = self._remembered_for(command)
+                is_gone = check is not None and check.would_misread(target, command.body, admitted)
+                admitted = GONE if is_gone else Result(admitted.kind, admitted.body)  # without its mark
         else:
             self.context.session = command.client_id
             admitted = self.sessions.admit(command, index) if command.client_id else None
@@ -361,7 +364,9 @@ class CommandRunner:
         if type(admitted) is Session:
             self.sessions.store_answer(admitted, command.sequence, result)
         elif has_key and result is not NOT_RUN:  # a probe leaves the key unused
-            self.sessions.keys.store(command, result, self.sessions.time, self.context.level, target)
+            check = self._remembered_for(command)
+            stored = result if check is None else check.marked(target, command.body, result)
+            self.sessions.keys.store(command, stored, self.sessions.time, self.context.level, target)
         results.append(result)
 
     def _run_in_undo(self, undo: Undo, ordinal: int, index: Index) -> None:

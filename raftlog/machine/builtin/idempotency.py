@@ -78,6 +78,12 @@ def key_alias(key: str, caller: int) -> KeyId:
     return (caller, *key_fields(key, b"")[:2])
 
 
+class MarkedResult(Result, frozen=True):
+    """A stored result that says which outline it has (`raftlog.machine.releases.remembered_results`)."""
+
+    mark: int = 0
+
+
 class _Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
     call: int
     """The hash of the call that first used the key, or the round of a handler's command."""
@@ -227,7 +233,8 @@ class IdempotencyKeys:
             self._handled.restore(chunk)
             return
         decoded = _decode_chunk(chunk)
-        for number, (key, call, age, result) in enumerate(decoded.rows):
+        for number, (key, call, age, row) in enumerate(decoded.rows):
+            result = row if row.mark else Result(row.kind, row.body)
             self._add(key, _Record(call, now - age, result, decoded.aliases.get(number)))
 
 
@@ -242,15 +249,15 @@ def _key_of(command: Command) -> KeyId:
     return command.caller, command.client_id, command.sequence
 
 
-class _Chunk(msgspec.Struct, frozen=True, array_like=True, tag="keys"):
+class _Chunk[R: Result](msgspec.Struct, frozen=True, array_like=True, tag="keys"):
     """Idempotency keys in a snapshot, each with the hash of its call, its age and its result."""
 
-    rows: list[tuple[tuple[int, int, int], int, Micros, Result]]
+    rows: list[tuple[tuple[int, int, int], int, Micros, R]]
     aliases: dict[int, KeyId] = {}
     """The aliases by row number."""
 
 
-_decode_chunk = msgspec.msgpack.Decoder(_Chunk).decode
+_decode_chunk = msgspec.msgpack.Decoder(_Chunk[MarkedResult]).decode
 _CHUNK_PREFIXES: Final = tuple(length + msgspec.msgpack.encode("keys") for length in (b"\x92", b"\x93"))
 _CHUNK_BYTES: Final = 1 << 18
 
@@ -260,13 +267,13 @@ def is_chunk_of_keys(chunk: bytes) -> bool:
     return chunk.startswith((*_CHUNK_PREFIXES, CHUNK_PREFIX))
 
 
-def _encode_chunk(chunk: _Chunk) -> bytes:
+def _encode_chunk(chunk: _Chunk[Result]) -> bytes:
     # Without aliases, as below `RELEASE_0_4`, the bytes must never change: replicas compare them.
     return msgspec.msgpack.encode(chunk if chunk.aliases else ("keys", chunk.rows))
 
 
 def _chunks(keys: list[KeyId], records: list[_Record], now: Micros) -> Iterator[bytes]:
-    chunk, size = _Chunk([]), 0
+    chunk, size = _Chunk[Result]([]), 0
     for key, record in zip(keys, records, strict=True):
         if record.alias is not None:
             chunk.aliases[len(chunk.rows)] = record.alias

@@ -20,11 +20,10 @@ import msgspec
 
 from raftlog.core.deployment import Code, Deployment, StoredNames
 from raftlog.core.ids import Index
-from raftlog.machine.call_layout import Part, compare, outline_of, paths_in, why_misread
-from raftlog.machine.result import Kind, Result
-from raftlog.machine.state_kinds import unwrapped_class, unwrapped_machine
+from raftlog.machine.call_layout import Part, compare, outline_of, paths_in
+from raftlog.machine.state_kinds import unwrapped_class
 from raftlog.machine.state_machine import StateMachine
-from raftlog.machine.typed_machine import Machine, machine_methods, method_name_in
+from raftlog.machine.typed_machine import Machine, machine_methods
 from raftlog.machine.values.type_tree import type_tree
 from raftlog.past.catalog_paths import catalog_paths
 
@@ -78,7 +77,7 @@ def call_history(
     logged = _history_in(before)
     history = logged or _History(sorted(catalog_paths(catalog)))
     extended = _extended_methods(paths, history.paths, has_names=logged is not None)
-    outputs, rearranged = dict(_outputs_in(before)), set[str]()
+    outputs, rearranged = dict(outputs_in(before)), set[str]()
     for path, versions in _outputs_by_version(machine).items():
         newest = versions[0][1]
         paths.update(inner for layout in newest.alternatives for inner in paths_in(layout, path))
@@ -138,23 +137,17 @@ def timers_approved_in(deployment: Deployment) -> list[str]:
 
 def eras_of(deployment: Deployment | None, path: str) -> Sequence[Era]:
     """Return the eras of an output, oldest first; none if the log has no history for the output."""
-    return _outputs_in(deployment).get(path, ())
+    return outputs_in(deployment).get(path, ())
 
 
-def would_misread(machine: StateMachine, deployment: Deployment | None, call: bytes, result: Result) -> bool:
-    """Return whether the running class would misread the remembered result or error of a call."""
-    output = "result" if result.kind is Kind.OK else method_name_in(result.body)
-    eras = eras_of(deployment, path := f"{method_name_in(call)}/{output}")
-    writers = _distinct([outline for era in eras for outline in era.outlines])
-    if len(writers) < 2 or not isinstance(machine := unwrapped_machine(machine), Machine):
-        return False
-    if (method := machine.method_in(call)) is None:
-        return False
-    # Replicas may know different subclasses of the declared errors, so the log gives the outline of a subclass.
-    is_declared = output in ("result", *(error.__name__ for error in method.errors))
-    own = (part for part in method.call.outputs if is_declared and part.name == output)
-    reader = next(own, eras[-1].outlines[0])
-    return bool(why_misread(result.body, [(each, compare(each, reader, path).reason) for each in writers]))
+def outputs_in(deployment: Deployment | None) -> Mapping[str, list[Era]]:
+    """Return the eras of all outputs by their paths."""
+    history = _history_in(deployment)
+    return (
+        _decode_outputs(history.outputs, deployment.since)
+        if deployment and history and history.outputs
+        else {}
+    )
 
 
 def _outputs_by_version(machine: type[StateMachine]) -> dict[str, list[tuple[int, Part]]]:
@@ -210,15 +203,6 @@ def _history_in(deployment: Deployment | None) -> _History | None:
 
 
 _decode_history = lru_cache(maxsize=16)(msgspec.json.Decoder(_History).decode)
-
-
-def _outputs_in(deployment: Deployment | None) -> Mapping[str, list[Era]]:
-    history = _history_in(deployment)
-    return (
-        _decode_outputs(history.outputs, deployment.since)
-        if deployment and history and history.outputs
-        else {}
-    )
 
 
 @lru_cache(maxsize=64)

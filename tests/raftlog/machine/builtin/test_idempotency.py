@@ -131,7 +131,7 @@ def test_a_command_is_recognized_at_another_entrance_also_after_a_snapshot(order
     assert applier.apply(log.entry(second, step=RETENTION)) != result
 
 
-@pytest.mark.parametrize(("level", "marks"), [(SHARES_KEYS - 1, "abaa"), (SHARES_KEYS, "aaa")])
+@pytest.mark.parametrize("level, marks", [(SHARES_KEYS - 1, "abaa"), (SHARES_KEYS, "aaa")])
 def test_entrances_share_only_the_keys_of_the_same_caller(level, marks):
     log, applier = Log(), Applier(Journal)
     applier.apply(log.rise(level=level))

@@ -7,8 +7,9 @@ import msgspec
 
 from raftlog import Machine, command, encode_call
 from raftlog.core.deployment import Deployment
-from raftlog.machine.releases.call_history import call_history, removed_paths, replaced_paths, would_misread
+from raftlog.machine.releases.call_history import call_history, removed_paths, replaced_paths
 from raftlog.machine.releases.command_catalog import encode_catalog
+from raftlog.machine.releases.remembered_results import RememberedResults
 from raftlog.machine.result import Kind, Result
 from tests.support.codes import code_named
 
@@ -92,7 +93,7 @@ def till_with_receipt(*fields: str) -> type[Machine]:
 def is_misread(receipt: dict[str, int], *machines: type[Machine]) -> bool:
     """Return whether the last of the deployed classes would misread a remembered result."""
     last, result = machines[-1], Result(Kind.OK, msgspec.msgpack.encode(receipt))
-    return would_misread(last(), deployment_after(*machines), encode_call(last.pay), result)
+    return RememberedResults(deployment_after(*machines)).would_misread(last(), encode_call(last.pay), result)
 
 
 def test_a_remembered_result_may_have_a_further_field_but_not_lack_a_required_field() -> None:
