@@ -6,9 +6,10 @@ The routes `/v1/METHOD`, the console, `raftlog call` and `Log.Call` use this mod
 import base64
 import re
 from collections.abc import Sequence
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
+from raftlog.machine.as_json.json_conversions import Check, check_of
 from raftlog.machine.as_json.json_form import (
     BadJson,
     Form,
@@ -22,6 +23,9 @@ from raftlog.machine.as_json.json_form import (
 )
 from raftlog.machine.errors import MachineError, sent_values
 from raftlog.machine.method import Method
+from raftlog.machine.values.conversions import Converted
+from raftlog.machine.values.nodes import has_node
+from raftlog.machine.values.type_tree import type_tree
 
 _NAMED_WORD = re.compile(r"(?P<name>[^\W\d][^:=\s]*)(?P<is_json>:?)=(?P<value>.*)", re.DOTALL)
 
@@ -29,13 +33,25 @@ _NAMED_WORD = re.compile(r"(?P<name>[^\W\d][^:=\s]*)(?P<is_json>:?)=(?P<value>.*
 @cache
 def arguments_form(method: Method[..., ..., Any]) -> RecordForm:
     """Return the form that reads an object of a method's arguments, and returns them all as a tuple."""
-    shape = method.call.shapes[0]
-    return RecordForm(
+    tree = type_tree(shape := method.call.shapes[0])
+    form = partial(_CheckedArguments, check_of(tree)) if has_node(tree, Converted) else RecordForm
+    return form(
         method.name,
         shape,
         members_of(method.call.parameters),
         lambda fields: method.call.rules.convert(shape(**fields)),
     )
+
+
+class _CheckedArguments(RecordForm):
+    """The arguments of a method that takes a value with `ConvertedFrom`."""
+
+    def __init__(self, check: Check, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._check = check
+
+    def _read(self, data: dict[str, Any]) -> Any:
+        return super()._read(self._check(data))
 
 
 @cache

@@ -179,7 +179,7 @@ def parse_json(content: bytes) -> Any:
 
 def form_of(annotation: Any) -> Form:
     """Return the JSON form of a type that commands, results or events may have."""
-    return _form(type_tree(annotation))
+    return form_of_node(type_tree(annotation))
 
 
 class_form: Callable[[type], Form] = cache(form_of)
@@ -332,7 +332,7 @@ def members_of(fields: Iterable[shapes.Field], *, is_pydantic: bool = False) -> 
         Member(
             field.name,
             json_names(field)[0],
-            _form(field.type),
+            form_of_node(field.type),
             field.required,
             field.default,
             not field.required and field.default is field.default_factory is msgspec.NODEFAULT,
@@ -585,7 +585,7 @@ class _Array(_Collection):
 
     def __init__(self, node: shapes.CollectionType) -> None:
         super().__init__(node)
-        self._item = _form(node.item_type)
+        self._item = form_of_node(node.item_type)
         self.classes = classes_of(node)
         self._is_set = self.classes[0] in (set, frozenset)
         self.name = f"{self.classes[0].__name__ if self._is_set else 'list'}[{self._item.name}]"
@@ -607,7 +607,7 @@ class _Tuple(_Collection):
     classes: tuple[type, ...] = (tuple,)
 
     def __init__(self, node: shapes.TupleType) -> None:
-        self._items = [_form(item) for item in node.item_types]
+        self._items = [form_of_node(item) for item in node.item_types]
         self._min = self._max = len(self._items)
         self.name = f"tuple[{', '.join(item.name for item in self._items)}]"
         self.expected = f"an array of {len(self._items)} items"
@@ -629,7 +629,7 @@ class _Dict(_Collection):
 
     def __init__(self, node: shapes.DictType) -> None:
         super().__init__(node)
-        self._key, self._value = key, value = _form(node.key_type), _form(node.value_type)
+        self._key, self._value = key, value = form_of_node(node.key_type), form_of_node(node.value_type)
         self.name = f"dict[{key.name}, {value.name}]"
         self._is_object = isinstance(key, _Integer) or key.kinds == (str,) or key.classes == (Decimal,)
         self.kinds = (dict,) if self._is_object else (list,)
@@ -745,7 +745,7 @@ class _MixedUnion(_Union):
 
     def __init__(self, node: MixedUnion) -> None:
         self._codec = UnionCodec(node, ARGUMENTS)
-        self._by_codec = dict(zip(self._codec.alternatives, map(_form, node.types), strict=True))
+        self._by_codec = dict(zip(self._codec.alternatives, map(form_of_node, node.types), strict=True))
         forms = list(self._by_codec.values())
         for codec, form in self._by_codec.items():
             if any(other is not form and other.name == form.name for other in forms):  # a list and a tuple
@@ -806,7 +806,7 @@ class _JsonValue(Form):
 
     def _read(self, data: Any) -> Any:
         try:
-            return self._codec.decode(self._codec.encode(json.loads(_as_json(data))))
+            return self._codec.decode(self._codec.encode(json.loads(as_json(data))))
         except (ValueError, OverflowError, RecursionError) as error:
             raise BadJson(str(error).replace("Expected", "expected")) from None
 
@@ -849,7 +849,7 @@ class _Models(Form):
     def _read(self, data: Any) -> Any:
         if self._has_former_names:
             data = translate_input(self._node, data, {})
-        return run_validator(self._adapter.validate_json, _as_json(data))
+        return run_validator(self._adapter.validate_json, as_json(data))
 
     def write(self, value: Any) -> Any:
         data = self._dump(value)
@@ -923,7 +923,7 @@ class _PydanticDataclass(RecordForm):
         return super()._read(_unique_keys([(self._names.get(key, key), item) for key, item in data.items()]))
 
 
-def _as_json(data: Any) -> bytes:
+def as_json(data: Any) -> bytes:
     """Encode a result of `parse_json` again."""
     try:
         return _ENCODER.encode(data)
@@ -958,13 +958,14 @@ def read_word(form: Form, word: str) -> Any:
     return word if is_text and str in form.kinds else data
 
 
-def _form(node: shapes.Type) -> Form:
+def form_of_node(node: shapes.Type) -> Form:
+    """Return the JSON form of a node of a type tree."""
     classes = set(classes_of(node)) - {type(None)}
     if classes and all(map(models.is_model, classes)):
         return _Models(node)
     match node:
         case Validated():
-            form = _form(node.type)
+            form = form_of_node(node.type)
             form.rules = {**form.rules, **_rules_of(node)}
             return form
         case PydanticClass():
@@ -984,7 +985,7 @@ def _msgspec_form(node: shapes.Type) -> Form:
         case shapes.Metadata(type=shapes.IntType() as inner, extra={"unit": "ms"}):
             return _Milliseconds(inner)
         case shapes.Metadata(type=inner):
-            return _form(inner)
+            return form_of_node(inner)
         case shapes.NoneType():
             return _Scalar(node, type(None), "null", (type(None),), type="null")
         case shapes.BoolType():
@@ -1019,7 +1020,7 @@ def _msgspec_form(node: shapes.Type) -> Form:
         case shapes.LiteralType(values=values):
             return _Choice("", {value: getattr(value, "value", value) for value in values})
         case shapes.UnionType(types=types):
-            return _Union([_form(member) for member in types])
+            return _Union([form_of_node(member) for member in types])
         case shapes.CollectionType():
             return _Array(node)
         case shapes.TupleType():

@@ -32,8 +32,12 @@ class ConvertedFrom:
     If a method both takes and returns such a value, its callers must change together with the nodes. A repeated
     idempotency key counts as reused if only one of the two calls has the new type.
 
-    JSON has only the new type, and no former name: also rename a field whose unit changes. Handled events are
-    converted when a subscriber reads them, so no deployment checks that the function takes them.
+    JSON has only the new type, and no former name. Input is rejected if it also fits the former type and would mean
+    something else there. In the example, `"12.50"` is accepted, but `1250` may be cents: a new client sends that as
+    `{"$type": "#from_cents", "value": 1250}`. JSON output does not show its unit, so also rename a field that old
+    JSON clients read.
+
+    Handled events are converted when a subscriber reads them, so no deployment checks that the function takes them.
 
     Keep the annotation and the function's name, which is stored with each value. The keys of dicts and tables, the
     members of sets, and shard keys cannot be converted.
@@ -41,6 +45,8 @@ class ConvertedFrom:
     Args:
         first: converts from the first type.
         later: a further function for each later change, which takes what the previous function returns.
+        in_json: False declares that no JSON client sends the former type, so that all input is read as the new type.
+            Set this once all JSON clients are upgraded, or at once if the same release renames the value.
 
     Example:
         def from_cents(cents: int) -> Decimal:
@@ -54,8 +60,11 @@ class ConvertedFrom:
     is_used: ClassVar[bool] = False
     """Whether the process has evaluated such an annotation. Until then, no class needs to be searched."""
 
-    def __init__(self, first: Callable[[Any], Any], /, *later: Callable[[Any], Any]) -> None:
+    def __init__(
+        self, first: Callable[[Any], Any], /, *later: Callable[[Any], Any], in_json: bool = True
+    ) -> None:
         self.functions = (first, *later)
+        self.in_json = in_json
         for function in self.functions:
             if not inspect.isfunction(function) or not function.__name__.isidentifier():
                 raise TypeError(
@@ -64,16 +73,22 @@ class ConvertedFrom:
                 )
         if len({function.__name__ for function in self.functions}) < len(self.functions):
             raise TypeError(f"{self} has two functions of one name: the name is stored, so rename the last")
+        if later and not in_json:
+            raise TypeError(
+                "in_json=False applies to one change, so give each function its own ConvertedFrom, as in "
+                "`Annotated[int, ConvertedFrom(first, in_json=False), ConvertedFrom(second)]`"
+            )
         ConvertedFrom.is_used = True
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, ConvertedFrom) and self.functions == other.functions
+        return isinstance(other, ConvertedFrom) and vars(self) == vars(other)
 
     def __hash__(self) -> int:
         return hash(self.functions)
 
     def __repr__(self) -> str:
-        return f"ConvertedFrom({', '.join(function.__name__ for function in self.functions)})"
+        names = ", ".join(function.__name__ for function in self.functions)
+        return f"ConvertedFrom({names}{'' if self.in_json else ', in_json=False'})"
 
 
 def former_type(function: Callable[[Any], Any]) -> Any:
@@ -89,12 +104,16 @@ class Converted(shapes.Metadata, kw_only=True):
     convert: Callable[[Any], Any]
     wrapped: shapes.NamedTupleType
     """Describes the content of the wrapper, and has the wrapper's name."""
+    in_json: bool
+    """Whether a JSON client may still send the former type."""
 
     @classmethod
-    def of(cls, node: shapes.Type, former: shapes.Type, convert: Callable[[Any], Any]) -> Converted:
+    def of(
+        cls, node: shapes.Type, former: shapes.Type, convert: Callable[[Any], Any], *, in_json: bool
+    ) -> Converted:
         content = type(_PREFIX + convert.__name__, (tuple,), {})
         wrapped = shapes.NamedTupleType(content, (shapes.Field("value", "value", node),))
-        return cls(node, former=former, convert=convert, wrapped=wrapped)
+        return cls(node, former=former, convert=convert, wrapped=wrapped, in_json=in_json)
 
     @property
     def name(self) -> str:

@@ -64,11 +64,11 @@ def translate_input(node: shapes.Type, data: Any, config: _Config) -> Any:
     if isinstance(node, shapes.UnionType):
         return _translate_union(node, data, config)
     if isinstance(node, OBJECT_TYPES):
-        config = _config_within(node, config)
+        config = config_within(node, config)
         if models.is_root_model(classes_of(node)[0]):
             return translate_input(node.fields[0].type, data, config)
         if isinstance(data, dict):
-            fields = _keys_of(node, config, is_input=True)
+            fields = keys_of(node, config, is_input=True)
             data = without_former_keys(data, {key: each.present[0] for each in fields for key in each.former})
             types = {key: each.field.type for each in fields for key in (each.field.name, *each.present)}
             if unknown := [key for key in data if key not in types]:
@@ -127,7 +127,7 @@ def _may_be(node: shapes.Type, data: Any, config: _Config) -> bool:
         return isinstance(node, shapes.CollectionType | shapes.TupleType | shapes.NamedTupleType)
     if not isinstance(node, OBJECT_TYPES):
         return dict in classes_of(node)
-    for field, present, _ in _keys_of(node, _config_within(node, config), is_input=True):
+    for field, present, _ in keys_of(node, config_within(node, config), is_input=True):
         given = [data[key] for key in (*present, field.name) if key in data]
         if field.required and not given:
             return False
@@ -147,8 +147,8 @@ def extend_output(node: shapes.Type, value: Any, data: Any, config: _Config) -> 
     elif models.is_root_model(classes_of(node)[0]):
         extend_output(next(children(node)), value.root, data, config)
     elif isinstance(node, OBJECT_TYPES) and isinstance(data, dict):
-        config = _config_within(node, config)
-        for field, [key], former in _keys_of(node, config, is_input=False):
+        config = config_within(node, config)
+        for field, [key], former in keys_of(node, config, is_input=False):
             if key in data:
                 item = value.get(field.name) if isinstance(value, dict) else getattr(value, field.name, None)
                 extend_output(field.type, item, data[key], config)
@@ -168,13 +168,14 @@ def _member_of(node: shapes.UnionType, value: Any) -> shapes.Type:
     return node.types[union.alternatives.index(union.choose(value))]
 
 
-def _config_within(node: ObjectType, outer: _Config) -> _Config:
+def config_within(node: ObjectType, outer: _Config) -> _Config:
+    """Return the pydantic configuration that applies to the fields of an object."""
     cls = get_origin(node.cls) or node.cls
     config: _Config = getattr(cls, "model_config" if models.is_model(cls) else "__pydantic_config__", outer)
     return config
 
 
-def _keys_of(node: ObjectType, config: _Config, *, is_input: bool) -> list[_Keys]:
+def keys_of(node: ObjectType, config: _Config, *, is_input: bool) -> list[_Keys]:
     """Return the keys of an object's fields. A former name has the alias that the configuration generates."""
 
     def alias(name: str) -> str:

@@ -332,12 +332,12 @@ def _converted(base: Any, metadata: list[Any], scope: _Scope) -> shapes.Type:
     """Return the tree of a type with `ConvertedFrom`. Each function converts to the type that the next one takes."""
     conversions = [item for item in metadata if isinstance(item, ConvertedFrom)]
     others = [item for item in metadata if not isinstance(item, ConvertedFrom)]
-    functions = [function for each in conversions for function in each.functions]
-    types = [_former_tree(function, scope) for function in functions]
+    steps = [(function, each.in_json) for each in conversions for function in each.functions]
+    types = [_former_tree(function, scope) for function, _ in steps]
     types.append(_translate(Annotated[(base, *others)] if others else base, scope))
     node = types[0]
-    for function, result in zip(functions, types[1:], strict=True):
-        node = Converted.of(result, node, function)
+    for (function, in_json), result in zip(steps, types[1:], strict=True):
+        node = Converted.of(result, node, function, in_json=in_json)
     return node
 
 

@@ -406,7 +406,7 @@ def test_a_signal_during_a_conversion_does_not_reject_the_value() -> None:
 
 
 def test_json_has_only_the_new_type_and_name() -> None:
-    assert read_arguments(Till.pay, b'{"price": 2}') == (2,)
+    assert read_arguments(Till.pay, b'{"price": {"$type": "#to_cents", "value": 2}}') == (2,)
     assert result_form(Till.echo).write(Line(cents=2)) == {"cents": 2}
     with pytest.raises(ValueError, match="may be a former name of cents"):
         read_arguments(Till.echo, b'{"line": {"euros": 2}}')
