@@ -29,7 +29,7 @@ STORED = """
     raftlog.machine.atomic.table_stream:_SavedIndex raftlog.machine.atomic.records.rows:Packed
     raftlog.machine.atomic.records.rows:Record raftlog.machine.atomic.records.index_base:Slots
     raftlog.machine.builtin.handler_commands:_Chunk raftlog.shards.trials.trials:_Stored
-    raftlog.storage.directory.restored:Restored
+    raftlog.storage.directory.restored:Restored raftlog.machine.builtin.idempotency:MarkedResult
     raftlog.storage.directory.skipped_commands:_Skipped
     raftlog.storage.result_log:Header raftlog.storage.result_log:StateRecord raftlog.storage.result_log:_Entries
     raftlog.storage.events.format:EventFileHead raftlog.storage.snapshots.manifest:Manifest
