@@ -246,7 +246,7 @@ class Snapshots:
         """Verify the checksum of a snapshot part, numbered from 1.
 
         Raises:
-            SnapshotDamaged: the part is missing or corrupt, or is a shared part that exists but cannot be read.
+            SnapshotDamaged: the part is missing or corrupt, or is a shared part that exists but fails two reads.
             DiskError: the read failed, or the snapshot was dropped.
         """
         part, name = manifest.parts[number - 1], manifest.part_name(number)
@@ -254,7 +254,10 @@ class Snapshots:
             await self.part(manifest, number)
             return
         try:
-            checksum = await self._read(manifest, number, self._disk.checksum)
+            try:
+                checksum = await self._read(manifest, number, self._disk.checksum)
+            except DiskError:  # a passing error must not cost the node all snapshots that share the file
+                checksum = await self._read(manifest, number, self._disk.checksum)
         except DiskError as error:
             if name not in await self._disk.names():
                 raise

@@ -246,3 +246,14 @@ async def test_a_failed_removal_is_retried_unless_the_snapshot_has_come_back(is_
     assert set(await disk.names()) == {
         name for manifest in kept for name in (manifest.name, *manifest.part_names)
     }
+
+
+async def test_a_shared_file_counts_as_damaged_only_after_a_second_failed_read():
+    snapshots = await open_snapshots(disk := SimDisk(Random(3)))
+    manifest = await write_snapshot(snapshots, 5, files_in_memory(1))
+    disk.fail_once("read")
+    await snapshots.check(manifest, len(manifest.parts))
+    disk.fail_once("read")
+    disk.fail_once("read")
+    with pytest.raises(SnapshotDamaged, match="cannot be read"):
+        await snapshots.check(manifest, len(manifest.parts))
