@@ -201,8 +201,8 @@ class Standby:
         member = membership.member(
             self._witness if self._witness in membership.voters else membership.voters[0]
         )
-        in_force = None if self.deployment is None else self.deployment.code
-        advice = advise_return((member and member.name) or "this node", in_force)
+        previous = None if self.deployment is None or self._is_own_code_in_force else self.deployment.code
+        advice = advise_return((member and member.name) or "this node", previous)
         return f"To keep that, {advice}. Or serve the new outcome with `raftlog accept` ({MANUAL})"
 
     def wake(self) -> None:
@@ -480,7 +480,7 @@ class Standby:
             return 0
         if self._is_asked_to_cross and crossing is not None:
             wanted = crossing.at.index
-        elif self._applier.gate.may_run(self.deployment.code):
+        elif self._is_own_code_in_force:
             wanted = max(self._since - 1, 1)
         elif self._should_rehearse:
             wanted = self._rehearses_from
@@ -495,6 +495,11 @@ class Standby:
         """A fetched snapshot ends a rehearsal, so that a large state under load would never finish one."""
         is_rehearsing = self._rehearsals.is_progressing(self._takeover.converted)
         return not is_rehearsing and self._replica.snapshot_schedule.is_log_long
+
+    @property
+    def _is_own_code_in_force(self) -> bool:
+        """Whether the standby only lacks the state from before the switch to its own code."""
+        return self.deployment is not None and self._applier.gate.may_run(self.deployment.code)
 
     @property
     def _since(self) -> Index:
@@ -514,6 +519,8 @@ class Standby:
                 else:
                     await self._wait()
             needed = replay.needs_proof_to(crossing)
+            if self._is_own_code_in_force:  # the entries after the switch have run with their own code
+                needed = min(needed, self._since - 1)
             if replay.verified_to < needed and not self._accepts_replay:
                 # Another node has recorded more of the results, and may succeed where this node would fail.
                 if (

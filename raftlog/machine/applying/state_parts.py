@@ -74,7 +74,9 @@ def has_stable_digest(machine: type[StateMachine]) -> bool:
 def capture_attributes(machine: StateMachine, view: Any = None) -> Callable[[], AttributeDigest]:
     """Capture a state, and return a function for any thread that digests it. Both raise if it has no encoding."""
     view = machine.capture() if view is None else view
-    view, extra_size = view if machine._state is None else machine._state.summary(view), 0
+    if machine._state is not None:  # a release with other indexes must be able to confirm its replay
+        view = machine._state.summary(view, with_indexes=False)
+    extra_size = 0
     for name in machine._state.live_names if machine._state else ():
         if isinstance(value := getattr(machine, name, None), defaultdict):
             view = {**view, name: Encoded(_without_defaults(value))}

@@ -140,10 +140,11 @@ class AtomicState(ClassState):
         attributes = super().pieces({name: value for name, value in view.items() if name not in tables})
         return heads, attributes, list(tables.values())
 
-    def summary(self, view: Mapping[str, Any]) -> dict[str, Any]:
+    def summary(self, view: Mapping[str, Any], *, with_indexes: bool = True) -> dict[str, Any]:
         return {
             name: Encoded(_encode(value.totals)) if name in self.tables or name in self.indexes else value
             for name, value in view.items()
+            if with_indexes or name not in self.indexes
         }
 
     def restore(self, machine: object, chunks: Chunks, version: int = 1) -> None:

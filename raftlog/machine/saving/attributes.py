@@ -182,7 +182,7 @@ class ClassState:
         """Encode a view in chunks. Raises MachineRefused if a value cannot be encoded."""
         return plain_data.pieces(view, self._encoders, self.keys.key_of)
 
-    def summary(self, view: Mapping[str, Any]) -> Mapping[str, Any]:
+    def summary(self, view: Mapping[str, Any], *, with_indexes: bool = True) -> Mapping[str, Any]:
         """Return the view to digest in place of `view`. It has the running digest of each table instead of its rows."""
         return view
 

@@ -36,6 +36,7 @@ from raftlog.checks.detectors.key_access import watching_keys
 from raftlog.cli.reload.reloader import _remedy_for
 from raftlog.client.cluster_file import ClusterFailed
 from raftlog.machine.applying.faults import error_in
+from raftlog.machine.applying.state_parts import digest_attributes, digest_of_state
 from raftlog.machine.atomic import limits
 from raftlog.machine.atomic.indexes.index_type import IndexType
 from raftlog.machine.atomic.paging import PageQuery, TablePage
@@ -279,6 +280,20 @@ def test_entries_count_towards_the_limit_for_a_full_disk():
     context.table_limit = sum(size for _, size in access_to(machine).table_sizes().values()) + 60
     with pytest.raises(TableLimitExceeded, match="nearly full"):
         decode_result(Users.put, machine.apply(encode_call(Users.put, 9, "a" * 10, 9), context))
+
+
+def test_a_replay_with_other_indexes_has_the_recorded_digest_but_replicas_compare_their_indexes():
+    def release(*fields):
+        index = Index("users", *fields)
+        machine = type("Users", (Machine,), {"__annotations__": {"users": Table[int, User]}, "by": index})()
+        machine.users[1] = User("ann", 30)
+        return machine
+
+    old, new = release("age"), release("email", "age")
+    assert digest_attributes(old) == digest_attributes(new)
+    assert digest_of_state(old, 0) != digest_of_state(new, 0)
+    new.users[1].tags.append("changed")
+    assert digest_attributes(old) != digest_attributes(new)
 
 
 # -- uniqueness
