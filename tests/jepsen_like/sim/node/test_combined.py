@@ -183,6 +183,12 @@ def test_a_client_discards_the_witnessed_read_of_a_deposed_shard_leader() -> Non
 
 
 @pytest.mark.slow
+def test_a_deployment_that_changes_an_index_ends_although_the_only_node_with_the_state_is_lost() -> None:
+    result = run(draw(2_730_000_047, "node"))
+    assert result.outcome == "passed", result.problem
+
+
+@pytest.mark.slow
 def test_a_run_with_damaged_and_restored_tables_can_be_repeated() -> None:
     plan = plan_with("tables")
     damage = DamageTables(at=3_000_000, node="n2", how="flip", span=2_000_000)

@@ -4,6 +4,7 @@ import errno
 import os
 from contextlib import suppress
 from random import Random
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -251,9 +252,8 @@ async def test_a_failed_removal_is_retried_unless_the_snapshot_has_come_back(is_
 async def test_a_shared_file_counts_as_damaged_only_after_a_second_failed_read():
     snapshots = await open_snapshots(disk := SimDisk(Random(3)))
     manifest = await write_snapshot(snapshots, 5, files_in_memory(1))
-    disk.fail_once("read")
+    failure, right = DiskError("Input/output error"), manifest.parts[-1].checksum
+    disk.checksum = AsyncMock(side_effect=[failure, right, failure, failure])
     await snapshots.check(manifest, len(manifest.parts))
-    disk.fail_once("read")
-    disk.fail_once("read")
     with pytest.raises(SnapshotDamaged, match="cannot be read"):
         await snapshots.check(manifest, len(manifest.parts))
