@@ -6,7 +6,7 @@ A poll begins after the last result has arrived, so its result cannot be older, 
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple, Self, cast
+from typing import Any, Self, cast
 
 from raftlog.client.engine import Engine
 from raftlog.client.engine.pending_calls import PendingCall
@@ -29,11 +29,25 @@ from raftlog.transport.client.watching import (
 from raftlog.util.units import Duration, to_seconds
 
 
-class _Poll(NamedTuple):
-    call: PendingCall
-    answer: asyncio.Future[Result]
-    expires_at: float
-    """The deadline by `QueryWatch._waited`."""
+class _Part:
+    """One of the groups that a query reads, with its last result and its poll."""
+
+    __slots__ = ("_has_reply", "digest", "engine", "expires_at", "poll", "reply", "result")
+
+    def __init__(self, engine: Engine, has_reply: asyncio.Event) -> None:
+        self.engine = engine
+        self._has_reply = has_reply
+        self.result: Result | None = None
+        self.digest = NOTHING
+        self.poll: PendingCall | None = None
+        self.reply: Result | None = None
+        """The outcome of `poll`, until the watch takes it."""
+        self.expires_at = 0.0
+        """The deadline of the last poll, in time spent waiting for results."""
+
+    def on_reply(self, reply: Result) -> None:
+        self.reply = reply
+        self._has_reply.set()
 
 
 class QueryWatch[R_co]:
@@ -70,18 +84,17 @@ class QueryWatch[R_co]:
             raise TypeError(f"{query.name} is a command: only a query can be watched")
         self._connect = connect
         self._query = query
-        self._parts: dict[Engine, Result | None] = {}
-        """The last result of each group that the query reads."""
-        self._digests: dict[Engine, int] = {}
-        self._polls: dict[Engine, _Poll] = {}
+        self._parts: list[_Part] = []
+        self._has_reply = asyncio.Event()
+        self._poll_timeout = 0.0
         self._last: int | None = None
         self._repeats = 0
-        self._answered_at = 0.0
+        self._repeated_at = 0.0
         self._time_away = 0.0
-        """The part of the loop's time in which nobody has waited for a result."""
+        """The part of the loop's time in which nobody has waited for a result. It must not use up a deadline."""
         self._left_at = 0.0
         self._expires_at: float | None = None
-        """The deadline, by `_waited`, for finding and reading the groups. No timeout of `get` or split renews it."""
+        """The deadline for finding and reading the groups, without `_time_away`. No timeout or split renews it."""
         self._is_closed = False
 
     async def __aenter__(self) -> Self:
@@ -97,7 +110,7 @@ class QueryWatch[R_co]:
         loop = asyncio.get_running_loop()
         self._time_away += loop.time() - self._left_at
         try:
-            result = await self._next_result()
+            result = await self._next_result(loop.time)
         finally:
             self._left_at = loop.time()
         try:
@@ -123,81 +136,105 @@ class QueryWatch[R_co]:
         self._is_closed = True
         self._forget_groups()
 
-    def _waited(self) -> float:
-        """Return the seconds spent waiting for results. A watcher's pauses must not use up a deadline."""
-        return asyncio.get_running_loop().time() - self._time_away
-
     async def _calls(self) -> Calls | None:
         return None if self._is_closed else await self._connect()
 
-    async def _next_result(self) -> Result:
+    async def _next_result(self, time: Callable[[], float]) -> Result:
         """Wait for a result that differs from the last. A cancellation leaves the polls running."""
-        while (calls := await self._calls()) is not None:
+        if self._parts and self._parts[0].engine.is_closed:
+            self._forget_groups()
+            self._expires_at = None
+        while not self._is_closed:
             # A timeout of `get` must not renew the pause, or short timeouts would prevent all polls.
-            pause = self._answered_at + REPEAT_SECONDS - asyncio.get_running_loop().time()
-            if self._repeats > len(self._parts) and pause > 0:
+            if (
+                self._repeats > len(self._parts)
+                and (pause := self._repeated_at + REPEAT_SECONDS - time()) > 0
+            ):
                 await asyncio.sleep(pause)
-            failure = await self._send_polls(calls)
-            if failure is None and self._polls:
-                self._expires_at = min(poll.expires_at for poll in self._polls.values())
-                await self._wait_for_polls()
-                failure = self._take_answers()
+            failure = None
+            if self._parts:
+                self._send_polls(time() + self._poll_timeout)
+            elif (calls := await self._calls()) is not None:
+                failure = await self._find_groups(calls, time)
+            else:
+                break
+            if self._parts:
+                await self._has_reply.wait()
+                failure = self._take_replies(time)
             if failure is not None:
                 self._forget_groups()
-                if failure is not MISROUTED and await self._calls() is not None:
+                if await self._calls() is None:
+                    break
+                if failure is not MISROUTED:
                     self._expires_at = self._last = None
                     raise call_error(self._query.call.where, failure)
-            elif (result := self._merged()) is not None and digest_of(result) != self._last:
-                self._last = digest_of(result)
+            elif (result := self._new_result()) is not None:
                 return result
         raise StopAsyncIteration
 
-    async def _send_polls(self, calls: Calls) -> Result | None:
-        """Give each group a poll, unless it has one. Return a failure if the groups cannot be found."""
-        method, timeout = self._query.call, calls.deadline + POLL_SECONDS
-        if not self._parts:
-            if self._expires_at is None:
-                self._expires_at = self._waited() + timeout
-            expires_at = self._time_away + min(self._expires_at, self._waited() + calls.deadline)
-            if isinstance(found := await calls._find_engines(method, self._body, expires_at), Result):
-                return found
-            self._parts = dict.fromkeys(found if isinstance(found, list) else [found])
-            timeout = max(self._expires_at - self._waited(), 0.0)
-        for engine in self._parts if not self._is_closed else ():
-            if engine not in self._polls:
-                call, answer = engine.queue_poll(
-                    self._body, self._digests.get(engine, NOTHING), timeout, method
+    async def _find_groups(self, calls: Calls, time: Callable[[], float]) -> Result | None:
+        """Send the first polls to the groups that the query reads. Return a failure if those cannot be found."""
+        self._poll_timeout = calls.deadline + POLL_SECONDS
+        if self._expires_at is None:
+            self._expires_at = time() - self._time_away + self._poll_timeout
+        deadline = self._expires_at + self._time_away
+        found = await calls._find_engines(
+            self._query.call, self._body, min(deadline, time() + calls.deadline)
+        )
+        if isinstance(found, Result):
+            return found
+        if not self._is_closed:
+            engines = found if isinstance(found, list) else [found]
+            self._parts = [_Part(engine, self._has_reply) for engine in engines]
+            self._send_polls(deadline)
+        return None
+
+    def _send_polls(self, deadline: float) -> None:
+        """Give each group a poll, unless it has one."""
+        for part in self._parts:
+            if part.poll is None:
+                part.expires_at = deadline - self._time_away
+                part.poll = part.engine.queue_poll(
+                    self._body, part.digest, deadline, self._query.call, part.on_reply
                 )
-                self._polls[engine] = _Poll(call, answer, self._waited() + timeout)
-        return None
 
-    async def _wait_for_polls(self) -> None:
-        answers = [poll.answer for poll in self._polls.values()]
-        if not any(answer.done() for answer in answers):
-            await asyncio.wait(answers, return_when=asyncio.FIRST_COMPLETED)
-
-    def _take_answers(self) -> Result | None:
+    def _take_replies(self, time: Callable[[], float]) -> Result | None:
         """Note the results of the polls that have ended, or return the first failure."""
-        for engine in [engine for engine, poll in self._polls.items() if poll.answer.done()]:
-            result = self._polls.pop(engine).answer.result()
-            if result.kind not in RESULT_KINDS:
-                return result
-            is_repeated = result != UNCHANGED and digest_of(result) == self._digests.get(engine)
-            self._repeats = self._repeats + 1 if is_repeated else 0
-            self._answered_at = asyncio.get_running_loop().time()
-            if result != UNCHANGED:
-                self._parts[engine], self._digests[engine] = result, digest_of(result)
+        self._has_reply.clear()
+        for part in self._parts:
+            if (reply := part.reply) is None:
+                continue
+            part.poll = part.reply = None
+            if reply.kind not in RESULT_KINDS:
+                self._expires_at = min(each.expires_at for each in self._parts)
+                return reply
+            if (digest := digest_of(reply)) == part.digest:
+                self._repeats, self._repeated_at = self._repeats + 1, time()
+                continue
+            self._repeats = 0
+            if reply != UNCHANGED:
+                part.result, part.digest = reply, digest
         return None
 
-    def _merged(self) -> Result | None:
-        results = [result for result in self._parts.values() if result is not None]
-        if not results or len(results) < len(self._parts):
+    def _new_result(self) -> Result | None:
+        """Return the result of all groups together, unless a part is missing or the watcher has that result."""
+        if len(parts := self._parts) == 1:
+            result, digest = parts[0].result, parts[0].digest
+        else:
+            results = [part.result for part in parts if part.result is not None]
+            if not results or len(results) < len(parts):
+                return None
+            digest = digest_of(result := merge_results(self._query.call, self._body, results))
+        if result is None or digest == self._last:
             return None
-        return results[0] if len(results) == 1 else merge_results(self._query.call, self._body, results)
+        self._last = digest
+        return result
 
     def _forget_groups(self) -> None:
-        """Drop all polls and parts. The next results come from new linearizable reads."""
-        for engine, poll in self._polls.items():
-            engine.abandon(poll.call)
-            poll.answer.cancel()
-        self._parts, self._digests, self._polls = {}, {}, {}
+        """Drop all polls and parts, which wakes a waiting task. The next results come from new linearizable reads."""
+        parts, self._parts = self._parts, []
+        for part in parts:
+            if part.poll is not None:
+                part.engine.abandon(part.poll)
+                part.poll = None
+        self._has_reply.set()

@@ -21,7 +21,7 @@ from raftlog.node.applying.queries import ASK_AGAIN, Answer, Answers, LateResult
 from raftlog.node.calls.batches import Done
 from raftlog.node.calls.read_queue import ReadDone
 from raftlog.node.calls.signature_check import without_stamp
-from raftlog.node.calls.watches import Watches, size_of_poll
+from raftlog.node.calls.watches import LonePoller, Poll, Watches, deliver_replies, size_of_polls
 from raftlog.node.context import NodeContext
 from raftlog.node.drain import Drain
 from raftlog.node.group_manager import GroupManager
@@ -55,6 +55,7 @@ _WATCH_MEMORY_FULL = refusal(
     "or spread them over the nodes with follow=False",
 )
 _machine_number, _watches, _first = attrgetter("machine"), attrgetter("counts.watches"), itemgetter(0)
+_seen = attrgetter("seen")
 
 
 class ClientRequests:
@@ -245,15 +246,28 @@ class ClientRequests:
 
     def poll(self, group: GroupId, query: Query, caller: QueryCaller, done: Callable[[Result], None]) -> bool:
         """Hold a query until its result differs from `Query.seen`. Return False if it must run as an ordinary query."""
-        replica = self._replicas.get(group)
-        if replica is None or query.seen is None or query.machine != MACHINE:
-            return False
-        if group in self._shards and self._wrong_shard(group, query.machine, query.body):
-            return False
+        assert query.seen is not None, "an ordinary query was passed as a poll"
+        return not self.hold_polls(group, [Poll(LonePoller(caller, done), 0, query, query.seen)])
+
+    def hold_polls(self, group: GroupId, polls: Sequence[Poll]) -> Sequence[Poll]:
+        """Hold polls until their results differ. Return the polls that must run as ordinary queries instead."""
+        if (replica := self._replicas.get(group)) is None:
+            return polls
+        held: list[Poll] = []
+        others: list[Poll] = []
+        is_shard = group in self._shards
+        for poll in polls:
+            query = poll.query
+            is_other = query.machine != MACHINE or (
+                is_shard and self._wrong_shard(group, MACHINE, query.body)
+            )
+            (others if is_other else held).append(poll)
+        if not held:
+            return polls
         if replica.watches is None or not replica.watches.refresh():
             may_serve = partial(self._may_serve_watches, replica)
             if not (replica.state.may.query and may_serve()):
-                return False
+                return polls
             on_end = partial(setattr, replica, "watches", None)
             replica.watches = Watches(
                 replica.state,
@@ -263,23 +277,34 @@ class ClientRequests:
                 may_serve,
                 on_end,
             )
-        if (rejection := self._watch_rejection(query)) is not None:
-            for watches in filter(None, [each.watches for each in self._replicas.values()]):
-                watches.drop_departed(frees_memory=rejection is _WATCH_MEMORY_FULL)
-            if (rejection := self._watch_rejection(query)) is not None:
-                replica.watches.wake()
-                done(rejection)
-                return True
-        replica.watches.add_poll(query.body, query.seen, caller, done)
-        return True
+        self._admit_polls(replica.watches, held)
+        return others
 
-    def _watch_rejection(self, query: Query) -> Result | None:
-        """Return why this node has no room for a poll, or None if it has."""
+    def _admit_polls(self, watches: Watches, polls: Sequence[Poll]) -> None:
+        """Add the polls for which this node has room, and reject the others."""
+        if (rejection := self._watch_rejection(polls)) is None:
+            watches.add_polls(polls)
+        elif len(polls) > 1:
+            for poll in polls:
+                self._admit_polls(watches, [poll])
+        else:
+            for each in filter(None, [replica.watches for replica in self._replicas.values()]):
+                each.drop_departed(frees_memory=rejection is _WATCH_MEMORY_FULL)
+            if (rejection := self._watch_rejection(polls)) is None:
+                watches.add_polls(polls)
+            else:
+                watches.wake()
+                deliver_replies([(polls[0], rejection)])
+
+    def _watch_rejection(self, polls: Sequence[Poll]) -> Result | None:
+        """Return why this node has no room for all of the polls, or None if it has."""
         # A first poll may get its result at once, and never count. So later polls have a limit too, a little higher.
-        limit, is_new = watching.MAX_WATCHES, query.seen == watching.NOTHING
-        if sum(map(_watches, self._replicas.values())) >= (limit if is_new else limit + limit // 20):
+        limit, is_new = watching.MAX_WATCHES, watching.NOTHING in map(_seen, polls)
+        if sum(map(_watches, self._replicas.values())) + len(polls) > (
+            limit if is_new else limit + limit // 20
+        ):
             return watching.too_many_watches(limit)
-        if not self._context.watch_memory.admits(size_of_poll(query.body), is_new=is_new):
+        if not self._context.watch_memory.admits(size_of_polls(polls), is_new=is_new):
             return _WATCH_MEMORY_FULL
         return None
 

@@ -315,6 +315,7 @@ class Node:
         self.report_leader = requests.report_leader
         self.query = requests.query
         self.poll = requests.poll
+        self.hold_polls = requests.hold_polls
         self.on_caller_left = requests.on_caller_left
         self.query_many = requests.query_many
         self.no_group_reply = requests.no_group_reply

@@ -3,7 +3,9 @@
 from typing import Annotated
 
 from raftlog import ByKey, Machine, MachineError, Table, command, encode_call, query
+from raftlog.machine.optional.leader_view import PATIENT_CALLER
 from raftlog.machine.state_machine import MACHINE
+from raftlog.node.calls.watches import LonePoller, Poll
 from raftlog.transport.client.consistency import LevelKind
 from raftlog.transport.client.frames import (
     PROTOCOL_VERSION,
@@ -63,3 +65,7 @@ def poll_frame(size: int, readers: range) -> bytes:
     return encode_client_frame(
         ClientFrame(protocol_version=PROTOCOL_VERSION, first_call=1, queries=encode_rows(polls))
     )
+
+
+def lone_poll(body: bytes, seen: int, done) -> Poll:
+    return Poll(LonePoller(PATIENT_CALLER, done), 0, Query(LevelKind.LINEARIZABLE, MACHINE, 1, body), seen)

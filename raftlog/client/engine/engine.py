@@ -218,17 +218,14 @@ class Engine:
         return call, answer
 
     def queue_poll(
-        self, body: bytes, seen: int, timeout: float, method: Call
-    ) -> tuple[PendingCall, asyncio.Future[Result]]:
-        """Queue a linearizable query that waits for a result with another digest than `seen`, like `queue_call`."""
+        self, body: bytes, seen: int, deadline: float, method: Call, on_result: Callable[[Result], None]
+    ) -> PendingCall:
+        """Queue a linearizable query that waits for a result with another digest than `seen`."""
         self._check_loop()
-        answer: asyncio.Future[Result] = self._loop.create_future()
-        deadline = self.time + timeout
-        call = PendingCall(
-            body, Level.LINEARIZABLE, MACHINE, method.version, deadline, len(body), method, answer, seen=seen
-        )
+        call = PendingCall(body, Level.LINEARIZABLE, MACHINE, method.version, deadline, len(body), method)
+        call.seen, call.on_result = seen, on_result
         self._enqueue(call)
-        return call, answer
+        return call
 
     async def run_call(
         self,

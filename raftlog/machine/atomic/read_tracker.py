@@ -4,7 +4,9 @@ from collections import deque
 from collections.abc import Callable, Hashable
 from heapq import nlargest
 from itertools import count, pairwise
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, TypeAlias
+
+import msgspec
 
 from raftlog.machine.atomic.key_index import KeyIndex, Range
 from raftlog.machine.atomic.records.key_codec import END, FIRST
@@ -26,23 +28,20 @@ _Value: TypeAlias = tuple[bool, str]
 """Names an attribute, or with True the `key_version` of a table whose rows were counted."""
 
 
-class _ReadSet(NamedTuple):
+class _ReadSet(msgspec.Struct, frozen=True):
     """Distinct keys and ranges that cover what a query has read from one table."""
 
+    table: str
     keys: tuple[bytes, ...]
     ranges: tuple[Range, ...]
-
-    @property
-    def size(self) -> int:
-        keys = _KEY_BYTES * len(self.keys) + sum(map(len, self.keys))
-        return _TABLE_BYTES + keys + sum(_RANGE_BYTES + len(start) + len(stop) for start, stop in self.ranges)
+    size: int
 
 
-class _Record(NamedTuple):
+class _Record(msgspec.Struct, frozen=True):
     """What one run of a query has read."""
 
     number: int
-    tables: dict[str, _ReadSet]
+    read_sets: list[_ReadSet]
     values: dict[_Value, object]
     size: int
 
@@ -78,11 +77,12 @@ class TableReadTracker(ReadTracker):
             return query()
         store = self._store
         attributes: dict[str, object] = {}
-        reads = {name: Reads() for name in store.all_rows}
+        reads: list[tuple[str, Reads]] = []
         try:
             store.read_attributes = attributes
             for name, rows in store.all_rows.items():
-                rows.reads = reads[name]
+                rows.reads = read = Reads()
+                reads.append((name, read))
             result = query()
         finally:
             # An abandoned query must leave the recording and the record of a later run alone.
@@ -91,18 +91,26 @@ class TableReadTracker(ReadTracker):
         if not is_recorded:
             return result
         values: dict[_Value, object] = {(False, name): data for name, data in attributes.items()}
-        values |= {
-            (True, name): read.key_version for name, read in reads.items() if read.key_version is not None
-        }
-        size = _VALUE_BYTES * len(values)
-        tables = _read_sets(reads, max_bytes - size)
-        size += sum(read_set.size for read_set in tables.values())
-        record = _Record(next(self._numbers), tables, values, size)
+        read_sets: list[_ReadSet] = []
+        size = 0
+        for name, read in reads:
+            if read.key_version is not None:
+                values[True, name] = read.key_version
+            ranges = _distinct_ranges(read) if read.ranges else ()
+            if read.keys or ranges:
+                read_sets.append(read_set := _read_set(name, tuple(read.keys), ranges))
+                size += read_set.size
+        if size > (room := max_bytes - _VALUE_BYTES * len(values)):
+            read_sets = _fitted(read_sets, room)
+            size = sum(read_set.size for read_set in read_sets)
+        size += _VALUE_BYTES * len(values)
+        record = _Record(next(self._numbers), read_sets, values, size)
         self._new.append((reader, record if size <= max_bytes else None))
         return result
 
     def tracks(self, reader: Hashable) -> bool:
-        self._index_new()
+        if self._new:
+            self._index_new()
         return reader in self._records
 
     def pop_outdated(self, *, matches_keys: bool = True) -> list[Hashable]:
@@ -123,8 +131,9 @@ class TableReadTracker(ReadTracker):
         return list(outdated)
 
     def forget(self, reader: Hashable) -> None:
-        self._index_new()
-        self._remove(reader)
+        if self._new or reader in self._records:
+            self._index_new()
+            self._remove(reader)
 
     def close(self) -> None:
         self._is_closed = True
@@ -147,9 +156,9 @@ class TableReadTracker(ReadTracker):
                 continue
             self._records[reader] = record
             self.size += record.size
-            for name, read_set in record.tables.items():
-                self._indexes[name].add(record.number, *read_set)
-                self._readers[name][record.number] = reader
+            for read_set in record.read_sets:
+                self._indexes[read_set.table].add(record.number, read_set.keys, read_set.ranges)
+                self._readers[read_set.table][record.number] = reader
             for value, seen in record.values.items():
                 earlier, readers = self._values.setdefault(value, (seen, {}))
                 readers[reader] = None
@@ -160,9 +169,9 @@ class TableReadTracker(ReadTracker):
         if (record := self._records.pop(reader, None)) is None:
             return
         self.size -= record.size
-        for name, read_set in record.tables.items():
-            self._indexes[name].remove(record.number, *read_set)
-            del self._readers[name][record.number]
+        for read_set in record.read_sets:
+            self._indexes[read_set.table].remove(record.number, read_set.keys, read_set.ranges)
+            del self._readers[read_set.table][record.number]
         for value in record.values:
             del (readers := self._values[value][1])[reader]
             if not readers:
@@ -179,18 +188,25 @@ def _pop_changed_keys(rows: Rows) -> list[bytes] | None:
     return keys
 
 
-def _read_sets(reads: dict[str, Reads], max_bytes: int) -> dict[str, _ReadSet]:
+def _distinct_ranges(read: Reads) -> tuple[Range, ...]:
+    return tuple({(start, stop): None for start, stop in read.ranges if start < stop})
+
+
+def _read_set(table: str, keys: tuple[bytes, ...], ranges: tuple[Range, ...]) -> _ReadSet:
+    size = _TABLE_BYTES + _KEY_BYTES * len(keys) + sum(map(len, keys))
+    for start, stop in ranges:
+        size += _RANGE_BYTES + len(start) + len(stop)
+    return _ReadSet(table, keys, ranges, size)
+
+
+def _fitted(exact: list[_ReadSet], max_bytes: int) -> list[_ReadSet]:
     """Divide `max_bytes` between the tables that were read. Small read sets leave their rest to larger ones."""
-    tables: dict[str, _ReadSet] = {}
-    for name, read in reads.items():
-        ranges = tuple(dict.fromkeys((start, stop) for start, stop in read.ranges if start < stop))
-        if read.keys or ranges:
-            tables[name] = _ReadSet(tuple(read.keys), ranges)
-    for done, (size, name) in enumerate(sorted((read_set.size, name) for name, read_set in tables.items())):
-        if size > (share := max_bytes // (len(tables) - done)):
-            tables[name] = _coarsened(tables[name], share)
-        max_bytes -= tables[name].size
-    return tables
+    fitted: list[_ReadSet] = []
+    for read_set in sorted(exact, key=lambda each: (each.size, each.table)):
+        share = max_bytes // (len(exact) - len(fitted))
+        fitted.append(read_set if read_set.size <= share else _coarsened(read_set, share))
+        max_bytes -= fitted[-1].size
+    return fitted
 
 
 def _coarsened(exact: _ReadSet, max_bytes: int) -> _ReadSet:
@@ -204,7 +220,7 @@ def _coarsened(exact: _ReadSet, max_bytes: int) -> _ReadSet:
             stops.append(stop)
     longest = max(map(len, starts + stops))
     if (affordable := (max_bytes - _TABLE_BYTES) // (_RANGE_BYTES + 2 * longest)) < 1:
-        return _ReadSet((), ((FIRST, END),))
+        return _read_set(exact.table, (), ((FIRST, END),))
     width = min(longest, _COMPARED_BYTES)
 
     def gap_before(at: int) -> int:
@@ -213,4 +229,4 @@ def _coarsened(exact: _ReadSet, max_bytes: int) -> _ReadSet:
 
     cuts = nlargest(min(affordable, _MAX_COARSE_RANGES) - 1, range(1, len(starts)), key=gap_before)
     parts = pairwise([0, *sorted(cuts), len(starts)])
-    return _ReadSet((), tuple((starts[first], stops[end - 1]) for first, end in parts))
+    return _read_set(exact.table, (), tuple((starts[first], stops[end - 1]) for first, end in parts))

@@ -6,7 +6,6 @@ from xxhash import xxh3_128_digest
 
 from raftlog.core.ids import Micros
 from raftlog.machine.result import Kind, Result
-from raftlog.machine.typed_machine import method_name_in
 from raftlog.node.applying.watch_memory import WatchMemory
 
 _COSTLY: Final[Micros] = 2_000
@@ -46,23 +45,26 @@ class WatchBudget:
         """Return the time from which a lane may run queries again."""
         return self._paid_until[lane] - _BURST
 
-    def estimate(self, body: bytes) -> Micros:
+    def estimate(self, method: str, body: bytes) -> Micros:
         """Return the likely time of a query that is not watched yet."""
-        return (
-            _RUNAWAY if xxh3_128_digest(body) in self._runaways else self._costs.get(method_name_in(body), 0)
-        )
+        return self._costs.get(method, 0) if self.fault_of(body) is None else _RUNAWAY
 
-    def fault_of(self, body: bytes, now: Micros) -> Result | None:
-        """Return the fault of a runaway query, as long as the query may not run again."""
-        return self._runaways.get(xxh3_128_digest(body)) if now < self.opens_at(True) else None
+    def has_faults(self, now: Micros) -> bool:
+        """Return whether there are runaway queries that may not run again yet."""
+        return bool(self._runaways) and now < self.opens_at(True)
 
-    def record(self, body: bytes, took: Micros, result: Result) -> None:
+    def fault_of(self, body: bytes) -> Result | None:
+        """Return the last fault of a runaway query, or None for any other query."""
+        return self._runaways.get(xxh3_128_digest(body))
+
+    def record(self, method: str, body: bytes, took: Micros, result: Result) -> None:
         """Remember how a run has ended."""
-        self._runaways.pop(digest := xxh3_128_digest(body), None)
+        if self._runaways:
+            self._runaways.pop(xxh3_128_digest(body), None)
         if result.kind is Kind.OK:
-            self._costs[method_name_in(body)] = took
+            self._costs[method] = took
         elif result.kind is Kind.FAULT and took >= _RUNAWAY:
-            self._runaways[digest] = result
+            self._runaways[xxh3_128_digest(body)] = result
             if len(self._runaways) > _MAX_RUNAWAYS:
                 del self._runaways[next(iter(self._runaways))]
 

@@ -30,6 +30,7 @@ from raftlog.machine.state_machine import GROUPS, MACHINE
 from raftlog.node import Node
 from raftlog.node.applying.queries import SLICE_BYTES, Answer, Answers, LateResult
 from raftlog.node.applying.watch_memory import Outbox
+from raftlog.node.calls.watches import Poll, Poller, Reply
 from raftlog.node.remote_view import REPLICA_VIEW
 from raftlog.server.access import AccessRole, Permit
 from raftlog.server.services.dispatcher import Dispatcher, Forwarder
@@ -77,6 +78,10 @@ _MAX_CANCELLED = 1024
 """How many cancelled queries a stream remembers."""
 _RESULT_COPIES = 3
 """A result that is being sent is also in the encoded replies, and in the frame."""
+_FRAME_OVERHEAD = 1024
+"""The bytes of a frame that a query's result may not use."""
+_MAX_HOLD_BYTES = 16 << 10
+"""The size up to which results of polls get their memory together."""
 _kind, _needed_round = attrgetter("kind"), attrgetter("needed_round")
 
 
@@ -95,7 +100,7 @@ class ClientStream:
         node = self._node = dispatcher.node
         self._outbox = Outbox(node.watch_memory, self._end_stalled)
         self._holds: deque[tuple[Sequence[Result], int]] = deque()
-        """The results in `_answers` that are of polls, with their charges."""
+        """The charges for the results of polls, each with the last results in `_answers` that it is for."""
         self._lifetime = asyncio.timeout(None)
         self._link = node_end(link, self._outbox.record_progress)
         limits = self._limits = dispatcher.limits
@@ -124,7 +129,7 @@ class ClientStream:
         self._has_room = Wakeup()
         self._checks = CallChecks(dispatcher, permit, client)
         self._queries = StreamQueries(
-            node, limits, self._checks, self._answer, self._answer_poll, self._has_work.set, self._presence
+            node, limits, self._checks, self._answer, self._answer_polls, self._has_work.set, self._presence
         )
 
     async def run(self) -> None:
@@ -306,17 +311,21 @@ class ClientStream:
             self._answers.append((received, first, results, read_position))
             self._has_work.set()
 
-    def _answer_poll(
-        self, received: ReceivedFrame, number: int, result: Result, read_position: Position | None
+    def _answer_polls(
+        self, received: ReceivedFrame, replies: Sequence[Reply], read_position: Position | None
     ) -> None:
-        """Queue a poll's result, which comes whether or not the client reads. Without room, the client asks again."""
-        results = [result]
-        if result is not UNCHANGED and result.kind in RESULT_KINDS and not self._presence.has_ended:
-            if self._outbox.hold(size := _RESULT_COPIES * len(result.body)):
+        """Queue results of polls, which come whether or not the client reads. Without room, the client asks again."""
+        size = sum([len(result.body) for _, result in replies])
+        if size > _MAX_HOLD_BYTES and len(replies) > 1:
+            self._answer_polls(received, replies[: len(replies) // 2], read_position)
+            self._answer_polls(received, replies[len(replies) // 2 :], read_position)
+        elif not self._presence.has_ended:
+            has_room = self._outbox.hold(size := _RESULT_COPIES * size)
+            for poll, result in replies:
+                results = [result if has_room else NO_ROOM]
+                self._answer(received, poll.number, results, read_position)
+            if has_room:
                 self._holds.append((results, size))
-            else:
-                results = [NO_ROOM]
-        self._answer(received, number, results, read_position)
 
     def _end_stalled(self) -> None:
         self._presence.has_ended = True
@@ -470,6 +479,10 @@ class _Presence:
         """Whether this stream or another stream of the same client is open."""
         return not self.has_ended or self._client in self._open_streams
 
+    def waits_for(self, group: GroupId, number: int | None) -> bool:
+        """Return whether the client still wants the result of a query."""
+        return not self.has_ended and (group, number) not in self.cancelled
+
     def record(self, frame: ClientFrame) -> None:
         self.groups[frame.group] = None
         if frame.client and not self._client:
@@ -513,10 +526,29 @@ class _StreamCaller(QueryCaller):
         return bool(term) and self._checks.led_term(self._received.group) != term
 
     def is_waiting(self) -> bool:
-        return (
-            not self._presence.has_ended
-            and (self._received.group, self.number) not in self._presence.cancelled
-        )
+        return self._presence.waits_for(self._received.group, self.number)
+
+
+class _StreamPoller(Poller):
+    """The sender of polls that came in one frame."""
+
+    __slots__ = ("_end_polls", "_presence", "_received")
+
+    def __init__(
+        self,
+        presence: _Presence,
+        received: ReceivedFrame,
+        end_polls: Callable[[ReceivedFrame, Sequence[Reply]], None],
+    ) -> None:
+        self._presence = presence
+        self._received = received
+        self._end_polls = end_polls
+
+    def is_waiting(self, number: int) -> bool:
+        return self._presence.waits_for(self._received.group, number)
+
+    def on_replies(self, replies: Sequence[Reply]) -> None:
+        self._end_polls(self._received, replies)
 
 
 class ReceivedFrame:
@@ -672,7 +704,7 @@ class StreamQueries:
         limits: ServiceLimits,
         checks: CallChecks,
         answer: OnResults,
-        answer_poll: Callable[[ReceivedFrame, int, Result, Position | None], None],
+        answer_polls: Callable[[ReceivedFrame, Sequence[Reply], Position | None], None],
         wake: Callable[[], None],
         presence: _Presence,
     ) -> None:
@@ -681,7 +713,7 @@ class StreamQueries:
         self._limits = limits
         self._checks = checks
         self._answer = answer
-        self._answer_poll = answer_poll
+        self._answer_polls = answer_polls
         self._wake = wake
         self._presence = presence
         self.ready: deque[tuple[ReceivedFrame, int, Sequence[Query]]] = deque()
@@ -731,8 +763,10 @@ class StreamQueries:
             if query.seen is None:
                 self._answer(received, first + position, [result], read_position)
             else:
-                self._end_poll(received, first + position, query, result, read_position)
+                poll = Poll(poller, first + position, query, query.seen)
+                self._end_polls(received, [(poll, result)], read_position)
 
+        poller = _StreamPoller(self._presence, received, self._end_polls)
         refused = self._checks.call_refusals(received, AccessRole.READ, queries)
         for position, result in refused.items():
             self._answer(received, first + position, [result])
@@ -776,39 +810,46 @@ class StreamQueries:
 
     def _hold_polls(self, received: ReceivedFrame, first: int, queries: Sequence[Query]) -> None:
         """Pass a slice of polls to the replica. Those that it does not hold become ordinary queries."""
-        polls, rest = queries[:_SLICE_QUERIES], queries[_SLICE_QUERIES:]
+        queries, rest = queries[:_SLICE_QUERIES], queries[_SLICE_QUERIES:]
         if rest:
-            self.ready.appendleft((received, first + len(polls), rest))
+            self.ready.appendleft((received, first + len(queries), rest))
         try:
-            checked, mismatched = self._node.check_queries(received.group, polls, received.signatures)
+            checked, mismatched = self._node.check_queries(received.group, queries, received.signatures)
             refused = {*mismatched, *self._checks.call_refusals(received, AccessRole.READ, checked)}
         except Exception:  # noqa: BLE001 - `_run_guarded` finds the cause, and reports it
-            checked, refused = polls, {*range(len(polls))}
-        for position, (poll, query) in enumerate(zip(polls, checked, strict=True)):
-            number, query = first + position, msgspec.structs.replace(query, seen=poll.seen)
-            caller = _StreamCaller(self._presence, self._checks, received, number)
-            done = partial(self._end_poll, received, number, query)
-            if position in refused or not self._node.poll(received.group, query, caller, done):
-                self.ready.append((received, number, [msgspec.structs.replace(poll, seen=None)]))
-            elif poll.seen == NOTHING:
-                self._checks.record_calls(received, [query])
+            checked, refused = queries, {*range(len(queries))}
+        poller = _StreamPoller(self._presence, received, self._end_polls)
+        polls = [
+            Poll(poller, first + position, checked[position], query.seen)
+            for position, query in enumerate(queries)
+            if query.seen is not None and position not in refused
+        ]
+        held = {poll.number: poll for poll in polls}
+        for poll in self._node.hold_polls(received.group, polls):
+            del held[poll.number]
+        for number, query in enumerate(queries, first):
+            if number not in held:
+                self.ready.append((received, number, [msgspec.structs.replace(query, seen=None)]))
+            elif query.seen == NOTHING:
+                self._checks.record_calls(received, [held[number].query])
 
-    def _end_poll(
-        self,
-        received: ReceivedFrame,
-        number: int,
-        query: Query,
-        result: Result,
-        read_position: Position | None = None,
+    def _end_polls(
+        self, received: ReceivedFrame, replies: Sequence[Reply], read_position: Position | None = None
     ) -> None:
-        [result] = self._within_limit([self._if_still_allowed(received, query, result)])
-        self._answer_poll(received, number, result, read_position)
-
-    def _if_still_allowed(self, received: ReceivedFrame, query: Query, result: Result) -> Result:
-        """Return a poll's result, or a rejection if the caller has lost its role during the wait."""
-        if result is UNCHANGED or result.kind not in RESULT_KINDS:
-            return result
-        return self._checks.call_refusals(received, AccessRole.READ, [query]).get(0, result)
+        """Send the replies to polls. A caller that has lost its role during the wait gets a rejection instead."""
+        changed: list[Reply] = []
+        refused = self._checks.call_refusals(received, AccessRole.READ, [poll.query for poll, _ in replies])
+        limit = self._limits.frame_bytes - _FRAME_OVERHEAD
+        for position, (poll, result) in enumerate(replies):
+            if result is UNCHANGED or result.kind not in RESULT_KINDS:
+                self._answer(received, poll.number, [result], read_position)
+            elif position in refused or len(result.body) > limit:
+                rejection = refused.get(position) or too_large(len(result.body), limit)
+                self._answer(received, poll.number, [rejection], read_position)
+            else:
+                changed.append((poll, result))
+        if changed:
+            self._answer_polls(received, changed, read_position)
 
     def _run_guarded(self, received: ReceivedFrame, queries: Sequence[Query], caller: QueryCaller) -> Answers:
         """Run a prefix of `queries`. An unexpected error fails only the query that causes it."""
@@ -876,7 +917,7 @@ class StreamQueries:
         self._answer(received, number, self._within_limit([result]), read_position)
 
     def _within_limit(self, results: Sequence[Result]) -> list[Result]:
-        limit = self._limits.frame_bytes - 1024
+        limit = self._limits.frame_bytes - _FRAME_OVERHEAD
         return [
             result if len(result.body) <= limit else too_large(len(result.body), limit) for result in results
         ]

@@ -165,9 +165,9 @@ async def test_watches_of_a_key_and_of_all_shards_go_through_splits(world):
 
 @cluster_test(machine=Stock)
 async def test_a_watch_polls_a_node_that_holds_no_poll_a_few_times_a_second(world):
-    with patch.object(ClientRequests, "poll", return_value=False) as poll:
+    with patch.object(ClientRequests, "hold_polls", side_effect=lambda group, polls: polls) as poll:
         for host in world.hosts:
-            host.node.poll = poll
+            host.node.hold_polls = poll
         async with client_of(world, "c") as client:
             watch = client.watch(Stock.total)
             assert await watch.get() == 0

@@ -11,7 +11,6 @@ from raftlog import CallFailed, encode_call
 from raftlog.core.ids import META_GROUP
 from raftlog.machine.applying.command_runner import FAULT
 from raftlog.machine.atomic.read_tracker import TableReadTracker
-from raftlog.machine.optional.leader_view import PATIENT_CALLER
 from raftlog.machine.result import Kind, Result
 from raftlog.node.applying import watch_memory
 from raftlog.node.calls import watch_budget, watches
@@ -24,7 +23,7 @@ from tests.raftlog.server.access import support as access
 from tests.raftlog.server.services.memory_link import MemoryConnection
 from tests.support.cluster import client_of, cluster_test, follower_of, leader_of
 from tests.support.polling import until
-from tests.support.stock import Stock, poll_frame
+from tests.support.stock import Stock, lone_poll, poll_frame
 
 
 def counts_of(host):
@@ -92,7 +91,7 @@ async def test_a_background_run_does_not_answer_a_poll_that_came_after_a_write(w
 
     async def poll(done):
         assert held.refresh()
-        held.add_poll(encode_call(Stock.total), watching.NOTHING, PATIENT_CALLER, done)
+        held.add_polls([lone_poll(encode_call(Stock.total), watching.NOTHING, done)])
         await asyncio.sleep(0.01)
 
     runs, early, late = [], [], []
@@ -131,11 +130,11 @@ async def test_a_runaway_query_waits_for_its_share_even_if_it_has_ended_the_watc
 
     runaway, cheap = encode_call(Stock.total, 9), encode_call(Stock.total)
     runs, answers, replica = [], [], leader_of(world).node.replica(META_GROUP)
-    begin().add_poll(runaway, watching.NOTHING, PATIENT_CALLER, answers.append)
+    begin().add_polls([lone_poll(runaway, watching.NOTHING, answers.append)])
     await asyncio.sleep(2)
     for seen in (watching.NOTHING, watching.digest_of(FAULT)):
-        begin().add_poll(runaway, seen, PATIENT_CALLER, answers.append)
-    begin().add_poll(cheap, watching.NOTHING, PATIENT_CALLER, answers.append)
+        begin().add_polls([lone_poll(runaway, seen, answers.append)])
+    begin().add_polls([lone_poll(cheap, watching.NOTHING, answers.append)])
     await asyncio.sleep(2)
     assert [answer.kind for answer in answers] == [Kind.FAILED, Kind.FAULT, Kind.OK]
     assert runs == [runaway, cheap]
@@ -150,7 +149,7 @@ async def test_a_poll_waits_for_a_run_that_outlasts_it(world, has_changed):
         replica.state, replica.counts, replica.watch_budget, lambda *_: [run], lambda: True, lambda: None
     )
     seen = watching.NOTHING if has_changed else watching.digest_of(result)
-    held.add_poll(encode_call(Stock.total), seen, PATIENT_CALLER, answers.append)
+    held.add_polls([lone_poll(encode_call(Stock.total), seen, answers.append)])
     await asyncio.sleep(2.5 * watching.POLL_SECONDS)
     run.set_result(result)
     await asyncio.sleep(0.01)

@@ -9,13 +9,13 @@ import pytest
 from raftlog import Machine, Table, encode_call, query
 from raftlog.core.ids import META_GROUP
 from raftlog.extend import AnswerBeside, LogClock
-from raftlog.machine.optional.leader_view import PATIENT_CALLER
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.sandbox.queries import QueryScope, in_query_scope, query_time
 from raftlog.node.calls import watches
 from raftlog.transport.client import watching
 from statemachines.kv import KeyValue
 from tests.support.cluster import client_of, cluster_test, follower_of, leader_of
+from tests.support.stock import lone_poll
 
 
 class Clocks:
@@ -120,7 +120,7 @@ async def test_a_background_run_that_reads_a_clock_does_not_answer_a_later_poll(
 
     async def poll(done):
         assert held.refresh()
-        held.add_poll(encode_call(Plain.microseconds, ""), watching.NOTHING, PATIENT_CALLER, done)
+        held.add_polls([lone_poll(encode_call(Plain.microseconds, ""), watching.NOTHING, done)])
         await asyncio.sleep(0.01)
 
     async def finish_run():
