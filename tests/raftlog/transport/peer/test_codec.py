@@ -84,6 +84,8 @@ def values(kind: Any) -> st.SearchStrategy[Any]:
 def structs(kind: type[msgspec.Struct]) -> st.SearchStrategy[Any]:
     """Structs of a type, with every field."""
     fields = {field.name: values(field.type) for field in msgspec.structs.fields(kind)}
+    if "level" in fields:  # a feature level has 32 bits on the wire
+        fields["level"] = st.integers(0, 2**32 - 1)
     return st.builds(kind, **fields)
 
 
