@@ -11,9 +11,8 @@ import re
 import resource
 import sys
 import threading
-from collections.abc import Iterator
 from contextlib import suppress
-from functools import cache
+from functools import cache, lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -55,27 +54,31 @@ def resident_bytes() -> int:
 def memory_limit() -> int:
     """Return the bytes of memory that the host has, or the limit of this process's cgroups if that is less."""
     limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
-    for file in _cgroup_limit_files():
+    own_cgroups = b""
+    with suppress(OSError):
+        own_cgroups = _OWN_CGROUPS.read_bytes()
+    for file in _cgroup_limit_files(_CGROUPS, own_cgroups):
         with suppress(OSError, ValueError):  # "max" means no limit
-            limits.append(int(file.read_text()))
+            limits.append(int(file.read_bytes()))
     return min(limits)
 
 
-def _cgroup_limit_files() -> Iterator[Path]:
-    """Yield the files that may limit the memory of this process's cgroup and its ancestors, in both versions."""
-    own = {}
-    with suppress(OSError):
-        for line in os.fsdecode(_OWN_CGROUPS.read_bytes()).splitlines():
-            _, controllers, path = line.split(":", 2)
-            own.update(dict.fromkeys(controllers.split(","), Path(path).parts[1:]))
+@lru_cache(maxsize=1)  # a node asks four times a second, and building the paths costs as much as a write
+def _cgroup_limit_files(mount: Path, own_cgroups: bytes) -> list[Path]:
+    """Return the files that may limit the memory of this process's cgroup and its ancestors, in both versions."""
+    own, files = {}, list[Path]()
+    for line in os.fsdecode(own_cgroups).splitlines():
+        _, controllers, path = line.split(":", 2)
+        own.update(dict.fromkeys(controllers.split(","), Path(path).parts[1:]))
     # Above `memory.high` the kernel throttles a process so much that a node stops responding.
     for controller, names in ("", ("memory.max", "memory.high")), ("memory", ("memory.limit_in_bytes",)):
-        root, parts = _CGROUPS / controller, own.get(controller, ())
+        root, parts = mount / controller, own.get(controller, ())
         # A container may see the host's path of its cgroup, while only a subtree is mounted.
         while parts and not os.path.isdir(root.joinpath(*parts)):
             parts = parts[1:]
         for depth in range(len(parts) + 1):
-            yield from (root.joinpath(*parts[:depth], name) for name in names)
+            files += (root.joinpath(*parts[:depth], name) for name in names)
+    return files
 
 
 def enlarge_thread_stacks() -> None:
