@@ -1,8 +1,8 @@
 """The background thread and event loop behind a `BlockingClient`.
 
-`ClientThread` runs one asyncio `Client` on its own thread. `ClientThreads` keeps one `ClientThread` per process, so
-that a `BlockingClient` still works after a fork. `AtExit` closes the clients that are still open when the process
-exits.
+`ClientThread` runs one asyncio `Client` on its own thread, and `_Inbox` passes calls to that thread in batches.
+`ClientThreads` keeps one `ClientThread` per process, so that a `BlockingClient` still works after a fork. `AtExit`
+closes the clients that are still open when the process exits.
 """
 
 import asyncio
@@ -13,13 +13,16 @@ import signal
 import sys
 import time
 import weakref
+from collections import deque
 from collections.abc import Callable, Coroutine
-from functools import cache
+from contextvars import copy_context
+from functools import cache, partial
 from typing import Any, TypeVar
 
 from raftlog.client.client import ENTERED_TWICE, Client
 from raftlog.transport.client.link import Dialer
 from raftlog.util.clock import monotonic_seconds
+from raftlog.util.event_loop import call_soon_if_open
 from raftlog.util.process.fork_safety import check_same_process, fork_count
 from raftlog.util.process.native_threads import make_flag, start_thread, uses_green_threads
 from raftlog.util.worker import refuse_if_importing
@@ -30,6 +33,8 @@ _LEFTOVER_SECONDS = 1.0
 _POLL_SECONDS = 0.01
 _INTERRUPT_SECONDS = 0.5
 """The max time for which a blocked caller can miss a KeyboardInterrupt."""
+_GATHER_SECONDS = 0.005
+"""The max time for which new calls wait for callers that have their results and have not resumed yet."""
 
 
 class ClientEnded(RuntimeError):
@@ -81,18 +86,21 @@ class ClientThread:
         call = _Call(work)
         try:
             check_same_process(self._forks_at_open)
-            if not self._call_soon(call.begin):
+            if self._loop.is_closed():
                 raise self._ended_error()
         except RuntimeError:
             work.close()
             raise
         try:
+            self._inbox.submit(call)
             while not call.done.wait(_INTERRUPT_SECONDS):
                 if self._ended.is_set and not call.done.is_set:
                     raise self._ended_error()
         except BaseException:
-            self._call_soon(call.cancel)
+            self._inbox.cancel(call)
             raise
+        finally:
+            self._inbox.on_resumed(call)
         return call.result()
 
     def close(self) -> BaseException | None:
@@ -106,21 +114,13 @@ class ClientThread:
         """Ask the client to close, without waiting. Safe to call from any thread, even during startup."""
         self._stopping = True
         if hasattr(self, "_loop"):
-            self._call_soon(self._stop.set)
+            call_soon_if_open(self._loop, self._stop.set)
 
     def join(self, timeout: float) -> None:
         """Wait up to `timeout` seconds for the thread to end after `stop`."""
         deadline = monotonic_seconds() + timeout
         while not (self._start_token or self._ended.is_set) and monotonic_seconds() < deadline:
             time.sleep(_POLL_SECONDS)
-
-    def _call_soon(self, callback: Callable[[], object]) -> bool:
-        """Schedule a callback on the client's thread. Return False if the event loop has closed."""
-        try:
-            self._loop.call_soon_threadsafe(callback)
-        except RuntimeError:
-            return False
-        return True
 
     def _ended_error(self) -> RuntimeError:
         error = ClientEnded("the client's thread has ended")
@@ -145,6 +145,7 @@ class ClientThread:
 
     async def _serve(self) -> None:
         self._loop = asyncio.get_running_loop()
+        self._inbox = _Inbox(self._loop)
         dialer = None if self._make_dialer is None else self._make_dialer()
         try:
             async with (
@@ -189,24 +190,95 @@ class _Call[T]:
     """A coroutine that runs on the client's thread while another thread waits for its result."""
 
     def __init__(self, work: Coroutine[Any, Any, T]) -> None:
-        self._work = work
-        self._task: asyncio.Task[T] | None = None
+        self.work = work
+        self.context = copy_context()
+        self.task: asyncio.Task[T] | None = None
+        self.is_abandoned = False
         self.done = make_flag()
 
-    def begin(self) -> None:
-        self._task = asyncio.get_running_loop().create_task(self._work)
-        self._task.add_done_callback(lambda _: self.done.set())
-
-    def cancel(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
-
     def result(self) -> T:
-        assert self._task is not None, "the result was requested before the task started"
+        assert self.task is not None, "the result was requested before the task started"
         try:
-            return self._task.result()
+            return self.task.result()
         except asyncio.CancelledError:
             raise concurrent.futures.CancelledError from None
+
+
+class _Inbox:
+    """Passes the calls of other threads to the event loop, in batches that share a frame.
+
+    The results of one frame wake many callers, which resume one by one because of the GIL. If each caller woke the
+    event loop for its next call, most calls would get their own frame and their own Raft round. So new calls wait
+    while any caller is *waking*, and the last caller to resume wakes the loop. That caller usually keeps the GIL until
+    it has submitted its own next call.
+
+    Callers hold no lock, and change shared state only in single steps, because a signal handler may raise or make a
+    call at any point. A timer bounds the wait for a caller that does not resume, for example inside such a handler.
+
+    Invariant: while a call is queued, `_start_calls` is scheduled, the timer runs, or `submit` has not returned.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._queued: deque[_Call[Any]] = deque()
+        self._running = 0
+        self._waking: set[_Call[Any]] = set()
+        """The finished calls whose callers have not resumed yet."""
+        self._timer: asyncio.TimerHandle | None = None
+
+    # The following methods run in callers' threads.
+
+    def submit(self, call: _Call[Any]) -> None:
+        self._queued.append(call)
+        if not self._waking:
+            call_soon_if_open(self._loop, self._start_unless_waking)
+
+    def cancel(self, call: _Call[Any]) -> None:
+        """Cancel the coroutine of a call whose caller no longer waits."""
+        call.is_abandoned = True
+        if self._loop.is_closed() and call.task is None:
+            call.work.close()
+        call_soon_if_open(self._loop, self._cancel, call)
+
+    def on_resumed(self, call: _Call[Any]) -> None:
+        """Record that a caller has stopped waiting."""
+        self._waking.discard(call)
+        if self._queued and not self._waking:
+            call_soon_if_open(self._loop, self._start_unless_waking)
+
+    # The following methods run on the event loop.
+
+    def _start_calls(self) -> None:
+        """Start all queued calls, without waiting for any caller."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        self._waking.clear()
+        # Callers may add calls meanwhile, and those schedule their own start.
+        for _ in range(len(self._queued)):
+            call = self._queued.popleft()
+            call.task = self._loop.create_task(call.work, context=call.context)
+            call.task.add_done_callback(partial(self._wake_caller, call))
+            self._running += 1
+
+    def _start_unless_waking(self) -> None:
+        if not self._waking:
+            self._start_calls()
+
+    def _cancel(self, call: _Call[Any]) -> None:
+        self._start_calls()
+        if call.task is None:  # the interrupt came before `submit`
+            call.work.close()
+        else:
+            call.task.cancel()
+
+    def _wake_caller(self, call: _Call[Any], _: object) -> None:
+        self._running -= 1
+        # A lone caller has nobody to share a frame with, and needs no timer.
+        if (self._running or self._queued or self._waking) and not call.is_abandoned:
+            self._timer = self._timer or self._loop.call_later(_GATHER_SECONDS, self._start_calls)
+            self._waking.add(call)
+        call.done.set()
 
 
 class AtExit:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from raftlog.client.loop_thread import _Call, _Inbox
 from statemachines.kv import KeyValue
 from tests.support.servers import member
 
@@ -191,3 +192,64 @@ async def test_a_process_forked_while_a_client_is_open_uses_it_too(tmp_path: Pat
     assert errors == (
         "the client was opened before the process was forked and works only in the parent: open one in each process\n"
     )
+
+
+async def run_callbacks() -> None:
+    for _ in range(10):
+        await asyncio.sleep(0)
+
+
+async def finished_calls(inbox: _Inbox, count: int) -> list[_Call]:
+    calls = [_Call(asyncio.sleep(0)) for _ in range(count)]
+    for call in calls:
+        inbox.submit(call)
+    await run_callbacks()
+    assert all(call.done.is_set for call in calls)
+    return calls
+
+
+@pytest.mark.parametrize("last_calls_again", [True, False])
+async def test_callers_that_were_woken_together_start_their_next_calls_together(
+    last_calls_again: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftlog.client.loop_thread._GATHER_SECONDS", 3600)
+    inbox, later = _Inbox(asyncio.get_running_loop()), []
+    *others, last = await finished_calls(inbox, 5)
+    for call in others:
+        inbox.on_resumed(call)
+        later.append(_Call(asyncio.sleep(0)))
+        inbox.submit(later[-1])
+        await run_callbacks()
+    assert not any(call.task for call in later)
+    inbox.on_resumed(last)
+    if last_calls_again:
+        later.append(_Call(asyncio.sleep(0)))
+        inbox.submit(later[-1])
+    await run_callbacks()
+    assert all(call.done.is_set for call in later)
+
+
+async def test_a_caller_that_does_not_resume_only_delays_other_calls() -> None:
+    inbox, started = _Inbox(asyncio.get_running_loop()), asyncio.Event()
+    await finished_calls(inbox, 2)
+
+    async def work() -> None:
+        started.set()
+
+    inbox.submit(_Call(work()))
+    await started.wait()
+
+
+async def test_a_call_that_is_cancelled_in_the_inbox_never_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftlog.client.loop_thread._GATHER_SECONDS", 3600)
+    inbox, ran = _Inbox(asyncio.get_running_loop()), []
+    await finished_calls(inbox, 2)
+
+    async def work(name: str) -> None:
+        ran.append(name)
+
+    inbox.submit(cancelled := _Call(work("cancelled")))
+    inbox.submit(_Call(work("other")))
+    inbox.cancel(cancelled)
+    await run_callbacks()
+    assert ran == ["other"]
