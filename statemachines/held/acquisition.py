@@ -10,9 +10,10 @@ from typing import NamedTuple
 
 from raftlog import CallError, CallFailed, CallUnknown, Client, SessionLost
 from statemachines.held.errors import LockBusy, LockNested, is_transient
-from statemachines.held.holders import new_holder_name, value_of
-from statemachines.held.wakeups import POLL_SECONDS, Wakeups
-from statemachines.lock import MAX_TTL, Crowded, Held, Locks, NoSession, NotHeld, Offered
+from statemachines.held.holders import value_of
+from statemachines.held.offers import Offers
+from statemachines.held.wakeups import POLL_SECONDS
+from statemachines.lock import MAX_TTL, Crowded, Held, Locks, NoSession, NotHeld
 
 OFFER_SECONDS = 2.0
 """The short lease in which a waiter must claim an offered lock. A dead waiter delays the next this long."""
@@ -80,11 +81,14 @@ class Acquisition:
     Invariant: a holder name that gets the full lease has no command in flight that could shorten that lease.
     """
 
-    def __init__(self, client: Client, request: LockRequest, clock: Callable[[], float]) -> None:
+    def __init__(
+        self, client: Client, offers: Offers, request: LockRequest, clock: Callable[[], float]
+    ) -> None:
         self._client = client
+        self._offers = offers
         self._request = request
         self._clock = clock
-        self._holder = new_holder_name(request.value)
+        self._holder = offers.new_holder()
         self._used_holders: set[str] = set()
         """The holder names of this attempt that may be in the queue or hold the lock."""
         self._has_session = True
@@ -163,18 +167,13 @@ class Acquisition:
                 await asyncio.sleep(POLL_SECONDS)
 
     async def _wait_in_queue(self) -> Grant:
-        name = self._request.name
         await self._withdraw(self._used_holders - {self._holder})
-        # Subscribe from a position before joining the queue, so that no offer is missed.
-        _, start = await self._client.call_with_position(Locks.holding, name)
-        offers = Wakeups(self._client, Offered, name, key=self._holder, start=start)
-        try:
+        with self._offers.expecting(self._holder):
+            await self._offers.subscribe(self._request.name)
             while True:
-                if await self._join_queue() or await offers.wait():
+                if await self._join_queue() or await self._offers.wait(self._holder):
                     with suppress(Held):  # the offer has expired
                         return await self._acquire_full_lease()
-        finally:
-            await offers.close()
 
     async def _join_queue(self) -> bool:
         """Join the queue or stay in it, and return whether the lock has been offered to this client."""
@@ -189,7 +188,7 @@ class Acquisition:
             return await self._join_queue()
         except CallUnknown:
             # The command may still arrive and silently shorten a full lease held under this name, so switch names.
-            self._holder = new_holder_name(self._request.value)
+            self._holder = self._offers.new_holder()
             raise
         return lease is not None
 

@@ -7,13 +7,14 @@ import asyncio
 import re
 import secrets
 from collections.abc import Coroutine, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Self, overload
 
 from raftlog import CallError, Client
 from statemachines.held.blocking_bridge import Blocking, run
 from statemachines.held.errors import is_transient
-from statemachines.held.wakeups import POLL_SECONDS, Wakeups
+from statemachines.held.wakeups import POLL_SECONDS, RECHECK_SECONDS, Wakeups
 from statemachines.lock import HolderChanged, Holding, Locks
 
 _UNIQUE_PART = re.compile(r"#[0-9a-f]{16}\Z")
@@ -36,7 +37,8 @@ class Holder:
 def new_holder_name(value: str) -> str:
     """Return `value` with a unique suffix, so that two clients with the same value still exclude each other."""
     serial = getattr(asyncio.get_running_loop(), "next_serial", None)  # a simulation has no entropy
-    return f"{value}#{secrets.randbits(64) if serial is None else serial():016x}"
+    # `Offers` counts up in the lower 32 bits.
+    return f"{value}#{secrets.randbits(64) if serial is None else serial() << 32:016x}"
 
 
 def value_of(holder: str) -> str:
@@ -90,7 +92,7 @@ class HolderWatch:
     def __init__(self, client: Client, name: str) -> None:
         self._client = client
         self._name = name
-        self._changes: Wakeups | None = None
+        self._changes: Wakeups[HolderChanged] | None = None
         self._last: Holder | None = None
         self._newest_token = 0
         self._needs_query = False
@@ -101,12 +103,12 @@ class HolderWatch:
     async def __anext__(self) -> Holder | None:
         if self._changes is None:
             holding, start = await self._client.call_with_position(Locks.holding, self._name)
-            self._changes = Wakeups(self._client, HolderChanged, self._name, key=self._name, start=start)
+            self._changes = Wakeups(self._client, HolderChanged, prefix=self._name, start=start)
             return self._remember(Holder.of(holding))
         while True:
             # The flag survives cancellation, so a wakeup that was already consumed still leads to a query.
             if not self._needs_query:
-                await self._changes.wait()
+                await self._wait_for_change(self._changes)
                 self._needs_query = True
             holder = await self._query_holder()
             self._needs_query = False
@@ -117,6 +119,17 @@ class HolderWatch:
         """End the subscription."""
         if self._changes is not None:
             await self._changes.close()
+
+    async def _wait_for_change(self, changes: Wakeups[HolderChanged]) -> None:
+        """Wait until the lock should be queried again."""
+        if not changes.is_subscribed:
+            await asyncio.sleep(POLL_SECONDS)
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(RECHECK_SECONDS):
+                while (events := await changes.receive()) is not None:
+                    if any(event.name == self._name for event in events):
+                        return
 
     async def _query_holder(self) -> Holder | None:
         while True:

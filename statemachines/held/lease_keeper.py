@@ -10,6 +10,7 @@ from datetime import timedelta
 from raftlog import CallError, Client, SessionLost
 from statemachines.held.acquisition import CLEANUP_SECONDS, Acquisition, Grant, LockRequest
 from statemachines.held.errors import LockLost, is_transient
+from statemachines.held.offers import Offers
 from statemachines.lock import Locks, NotHeld
 
 TRUSTED_SHARE = 0.9
@@ -110,7 +111,8 @@ class LeaseKeeper:
         if getattr(loop, "has_virtual_time", False):
             self._clock = loop.time
         async with self._acquiring:
-            grant = await Acquisition(client, self._request, self._clock).run()
+            with Offers.shared(client, self._request.value) as offers:
+                grant = await Acquisition(client, offers, self._request, self._clock).run()
             self._keep_until, self._holder = grant.sent + self._request.at_least, grant.holder
             self.lock = lock = HeldLock(self._request.name, grant, self._clock)
             self._watcher = loop.create_task(self._watch(client, lock, grant.sent), name=f"hold {lock.name}")

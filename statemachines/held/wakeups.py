@@ -1,6 +1,6 @@
-"""`Wakeups`, which waits until a lock is worth querying again, using events or falling back to polling."""
+"""`Wakeups`, a subscription to the events that make a lock worth querying again."""
 
-import asyncio
+from collections.abc import Sequence
 
 from raftlog import Client, Compacted, Position, Subscription, SubscriptionRefused
 from statemachines.lock import HolderChanged, Offered
@@ -11,37 +11,32 @@ POLL_SECONDS = 0.5
 """The polling interval for a client that cannot subscribe."""
 
 
-class Wakeups:
-    """A subscription to one kind of event for one lock. The events are only hints: missing one just causes delay."""
+class Wakeups[E: Offered | HolderChanged]:
+    """A subscription to one kind of lock event. The events are only hints: missing one just causes delay."""
 
-    def __init__(
-        self, client: Client, kind: type[Offered | HolderChanged], name: str, *, key: str, start: Position
-    ) -> None:
+    def __init__(self, client: Client, kind: type[E], *, prefix: str, start: Position) -> None:
         self._client = client
         self._kind = kind
-        self._name = name
-        self._key = key
+        self._prefix = prefix
         self._events = self._subscribe(start)
 
-    async def wait(self) -> bool:
-        """Wait until the lock should be queried again, and return whether an event was the reason."""
+    @property
+    def is_subscribed(self) -> bool:
+        """Whether events can still arrive. Otherwise the caller must poll."""
+        return self._events is not None
+
+    async def receive(self) -> Sequence[E] | None:
+        """Wait for the next batch of events, which may be empty. Return None if events may have been missed."""
         if self._events is None:
-            await asyncio.sleep(POLL_SECONDS)
-            return False
+            return None
         try:
-            async with asyncio.timeout(RECHECK_SECONDS):
-                while all(event.name != self._name for event in (await self._events.batch()).events):
-                    pass
-        except TimeoutError:
-            return False
+            return (await self._events.batch()).events
         except Compacted as compacted:
             await self.close()
             self._events = self._subscribe(compacted.first)
-            return False
         except SubscriptionRefused, StopAsyncIteration:  # the next call tells if the client is closed
             await self.close()
-            return False
-        return True
+        return None
 
     async def close(self) -> None:
         """End the subscription."""
@@ -49,7 +44,7 @@ class Wakeups:
         if events is not None:
             await events.close()
 
-    def _subscribe(self, start: Position) -> Subscription[Offered | HolderChanged] | None:
+    def _subscribe(self, start: Position) -> Subscription[E] | None:
         if not hasattr(self._client, "subscribe"):  # what `Client.options` returns
             return None
-        return self._client.subscribe(self._kind, start=start, prefix=self._key)
+        return self._client.subscribe(self._kind, start=start, prefix=self._prefix)
