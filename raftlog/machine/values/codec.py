@@ -8,6 +8,9 @@ The encoding extends that of msgspec, so stored data stays readable when a class
 - A value with `ConvertedFrom` is always wrapped (`conversions`).
 
 Decoding runs no validator of pydantic, and no default factory of pydantic that could differ between nodes.
+
+A codec's `plain` and `decode` define its rules. Two declarations let usual values pass without a Python call for each
+field: `shortcuts` for encoding, and `draft` for decoding. Neither may change a result or an error.
 """
 
 import copy
@@ -17,20 +20,22 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from enum import Enum
-from functools import cached_property, partial
+from functools import cache, cached_property, partial, reduce
 from itertools import chain, cycle, repeat
-from operator import attrgetter
-from typing import Annotated, Any, Final, NamedTuple, Self, get_origin
+from operator import attrgetter, or_
+from types import CodeType
+from typing import Annotated, Any, Final, Literal, NamedTuple, Self, get_origin
 from zoneinfo import ZoneInfo
 
 import msgspec
 from msgspec import NODEFAULT, UNSET, Raw
 from msgspec import inspect as shapes
 from msgspec.msgpack import Decoder, encode
+from msgspec.structs import asdict
 
 from raftlog.machine.local_failure import is_local
 from raftlog.machine.values.conversions import CANNOT_CONVERT, Converted, conversion_of, function_in
-from raftlog.machine.values.models import is_root_model
+from raftlog.machine.values.models import is_of_pydantic, is_root_model
 from raftlog.machine.values.nodes import (
     OBJECT_TYPES,
     SET_TYPES,
@@ -70,6 +75,11 @@ _LIMITS = ("gt", "ge", "lt", "le", "multiple_of", "min_length", "max_length", "p
 _NO_ENCODING = Raw(encode(msgspec.msgpack.Ext(0, b"")))
 """Stands for a default that has no encoding, such as a sentinel object."""
 _NIL = Raw(encode(None))
+_ABSENT = object()
+_HAS_USUAL_ZONE = "(v.tzinfo is UTC or v.tzinfo is None)"
+_UNSET_FIELD = "_raftlog_unset"
+"""The attribute of a model's draft that holds `UNSET_KEY`."""
+_set_attribute = object.__setattr__
 _WRAPPER_START = b"\x82" + encode(TYPE_KEY)
 _ENCODED_UNSET_KEY = encode(UNSET_KEY)
 _split_array = Decoder(list[Raw]).decode
@@ -171,11 +181,31 @@ def codec_of(node: shapes.Type, use: Use) -> Codec:
     return next(codec for kind, codec in kinds if isinstance(node, kind))(node, use)
 
 
+class _Shortcut(NamedTuple):
+    """A case in which `Codec.plain` is a simple expression. The source texts call the value `v`."""
+
+    cls: type
+    """The exact class of the value."""
+    condition: str = "True"
+    result: str = "v"
+
+
+class _Draft(NamedTuple):
+    """A type that msgspec decodes in place of a codec's type, and the function that makes the value of such a draft.
+
+    A draft may reject valid data. If it accepts data, the value must be what the codec's own rules give.
+    """
+
+    annotation: Any
+    finish: Callable[[Any], Any] | None = None
+
+
 class Codec:
     """Converts the values of one type. Methods raise TypeError, ValueError or OverflowError if a value does not fit."""
 
     wire: tuple[type, ...]
     """The classes that an untyped decoder would return for the encoded values."""
+    shortcuts: Sequence[_Shortcut] = ()
 
     def __init__(self, node: shapes.Type, use: Use) -> None:
         self.use = use
@@ -194,6 +224,14 @@ class Codec:
     def decode(self, data: Any) -> Any:
         raise NotImplementedError
 
+    @cached_property
+    def draft(self) -> _Draft:
+        """How the values are decoded as parts of an enclosing value."""
+        return self._make_draft() or _Draft(Raw, self.decode)
+
+    def _make_draft(self) -> _Draft | None:
+        return None
+
     def _mismatch(self, value: object) -> Mismatch:
         return Mismatch(f"Expected `{self.name}`, got `{PLAIN.get(type(value), type(value)).__name__}`")
 
@@ -205,6 +243,31 @@ class Codec:
             )
 
 
+class _Compound(Codec):
+    """A type with parts. msgspec decodes all parts in one pass, unless the data is unusual or wrong."""
+
+    def decode(self, data: Any) -> Any:
+        parse, finish = self._reader
+        if parse is not None:
+            try:
+                return parse(data) if finish is None else finish(parse(data))
+            except _ERRORS:
+                pass
+        return self._decode_parts(data)
+
+    def _decode_parts(self, data: Any) -> Any:
+        """Decode each part with its own codec, and name the place of an error."""
+        raise NotImplementedError
+
+    @cached_property
+    def _reader(self) -> tuple[Callable[[Any], Any] | None, Callable[[Any], Any] | None]:
+        annotation, finish = self.draft
+        return None if annotation is Raw else Decoder(annotation).decode, finish
+
+    def _with_length(self, annotation: Any) -> Any:
+        return Annotated[annotation, msgspec.Meta(**self._limits)] if self._limits else annotation
+
+
 class _Scalar(Codec):
     def __init__(self, node: shapes.Type, use: Use) -> None:
         super().__init__(node, use)
@@ -214,6 +277,9 @@ class _Scalar(Codec):
         if use.is_state and cls in (int, float):
             annotation |= bool if cls is int else int | bool
         self.decode = Decoder(annotation).decode  # type: ignore[method-assign, assignment]
+        self.draft = _Draft(annotation)
+        condition = "v.bit_length() < 64" if cls is int else _HAS_USUAL_ZONE if self._keeps_offset else "True"
+        self.shortcuts = [_Shortcut(cls, condition)]
         if issubclass(cls, Enum):
             self.wire = tuple(type(member.value) for member in cls)
         else:
@@ -238,6 +304,8 @@ class _Zoned(Codec):
     def __init__(self, node: shapes.Type, use: Use) -> None:
         super().__init__(node, use)
         self.wire, self._scalar = (str,), _Scalar(node, use)
+        self.draft = self._scalar.draft
+        self.shortcuts = [_Shortcut(self.classes[0], _HAS_USUAL_ZONE, "to_builtins(v)")]
 
     def plain(self, value: Any) -> Any:
         text, zone = msgspec.to_builtins(value), getattr(value, "tzinfo", None)
@@ -254,7 +322,8 @@ class _Zoned(Codec):
             return self._scalar.decode(data)
         text, _, key = text[:-1].partition("[")
         fixed = self._scalar.decode(encode(text))
-        first, second = (fixed.replace(tzinfo=zone_named(key), fold=fold) for fold in (0, 1))
+        first = fixed.replace(tzinfo=zone_named(key), fold=0)
+        second = first.replace(fold=1)
         return second if first.utcoffset() != second.utcoffset() == fixed.utcoffset() else first
 
 
@@ -264,6 +333,11 @@ class _Literal(Codec):
         plain = [getattr(value, "value", value) for value in node.values]
         self.wire = tuple(map(type, plain))
         self._values = dict(zip(map(encode, plain), node.values, strict=True))
+        self.shortcuts = [_Shortcut(cls) for cls in self.classes]
+
+    def _make_draft(self) -> _Draft | None:
+        literal: Any = Literal
+        return _Draft(literal[tuple(self._values.values())]) if self.classes == (str,) else None
 
     def decode(self, data: Any) -> Any:
         value = msgspec.msgpack.decode(data)
@@ -287,11 +361,15 @@ class _Text(Codec):
     def decode(self, data: Any) -> Any:
         return self._node.parse(_decode_text(data))
 
+    def _make_draft(self) -> _Draft:
+        return _Draft(str, self._node.parse)
+
 
 class _Json(Codec):
     def __init__(self, node: JsonType, use: Use) -> None:
         super().__init__(node, use)
         self.wire = self.classes
+        self.shortcuts = [_Shortcut(cls) for cls in (type(None), str, int, bool)]
 
     def plain(self, value: Any, depth: int = 0) -> Any:
         if value is None or isinstance(value, str | int):
@@ -315,23 +393,44 @@ class _Json(Codec):
         return self.plain(msgspec.msgpack.decode(data))
 
 
-class _Array(Codec):
+class _Array(_Compound):
     def __init__(self, node: shapes.CollectionType | shapes.TupleType, use: Use) -> None:
         super().__init__(node, use)
         self.wire, self._items = (list,), [codec_of(item, use) for item in children(node)]
-        if isinstance(node, shapes.TupleType):
+        self._is_fixed = isinstance(node, shapes.TupleType)
+        if self._is_fixed:
             self._limits = dict.fromkeys(("min_length", "max_length"), len(self._items))
         is_ordered = isinstance(node, SET_TYPES) and (use.is_in_model or not use.is_result)
         self._build = ORDERED[self.classes[0]] if is_ordered else self.classes[0]
+        self._plain_items = [item.plain for item in self._items]
+        self._unchanged = _unchanged_classes(self._items)
 
     def plain(self, value: Any) -> Any:
-        if isinstance(value, set | frozenset):
-            value = in_order(value)
-        elif isinstance(value, str | bytes) or not isinstance(value, Sequence) or (value and not self._items):
-            raise self._mismatch(value)
-        return _map_items([item.plain for item in self._items], value)
+        if (type(value) is not list and type(value) is not tuple) or not self._items:
+            if isinstance(value, set | frozenset):
+                value = in_order(value)
+            elif (
+                isinstance(value, str | bytes)
+                or not isinstance(value, Sequence)
+                or (value and not self._items)
+            ):
+                raise self._mismatch(value)
+        if self._unchanged and self._unchanged.issuperset(map(type, value)):
+            return list(value)
+        return _map_items(self._plain_items, value)
 
-    def decode(self, data: Any) -> Any:
+    def _make_draft(self) -> _Draft | None:
+        drafts = [item.draft for item in self._items]
+        generic: Any = tuple if self._is_fixed else list
+        annotation, build = generic[tuple(draft.annotation for draft in drafts)], self._build
+        if self._is_fixed:
+            steps = [(at, draft.finish) for at, draft in enumerate(drafts) if draft.finish is not None]
+            return _Draft(annotation, partial(_finish_tuple, steps) if steps else None) if drafts else None
+        if (finish := drafts[0].finish) is None:
+            return _Draft(self._with_length(annotation), None if build is list else build)
+        return _Draft(self._with_length(annotation), lambda items: build([finish(item) for item in items]))
+
+    def _decode_parts(self, data: Any) -> Any:
         parts = _split_array(data)
         self._check_length(len(parts))
         items = _map_items([item.decode for item in self._items], parts)
@@ -341,7 +440,22 @@ class _Array(Codec):
             raise Mismatch(str(error)) from None
 
 
-class _Dict(Codec):
+def _finish_tuple(
+    steps: Sequence[tuple[int, Callable[[Any], Any]]], draft: tuple[Any, ...]
+) -> tuple[Any, ...]:
+    items = [*draft]
+    for at, finish in steps:
+        items[at] = finish(items[at])
+    return tuple(items)
+
+
+def _unchanged_classes(codecs: Sequence[Codec]) -> frozenset[type]:
+    """Return the classes whose values each of these codecs passes to msgspec as they are."""
+    sets = [{each.cls for each in codec.shortcuts if each == _Shortcut(each.cls)} for codec in codecs]
+    return frozenset(set.intersection(*sets) if sets else ())
+
+
+class _Dict(_Compound):
     """A map is handled as an array of alternating keys and values, because an encoded key may not be hashable."""
 
     def __init__(self, node: shapes.DictType, use: Use) -> None:
@@ -349,13 +463,20 @@ class _Dict(Codec):
         self.wire, self._parts = (dict,), [codec_of(part, use) for part in children(node)]
 
     def plain(self, value: Any) -> Any:
-        if not isinstance(value, Mapping):
+        if type(value) is not dict and not isinstance(value, Mapping):
             raise self._mismatch(value)
         pairs = [(key, value[key]) for key in in_order(value)] if self.use.is_sorted else value.items()
         items = _map_items([part.plain for part in self._parts], chain.from_iterable(pairs), per_index=2)
         return Raw(map_head(len(value)) + encode(items)[len(array_head(len(items))) :])
 
-    def decode(self, data: Any) -> Any:
+    def _make_draft(self) -> _Draft | None:
+        key, value = (part.draft for part in self._parts)
+        if key.finish or value.finish:  # a repeated key would hide a wrong value from `finish`
+            return None
+        generic: Any = dict
+        return _Draft(self._with_length(generic[key.annotation, value.annotation]))
+
+    def _decode_parts(self, data: Any) -> Any:
         content = memoryview(data)
         if _wire_of(data) is not dict:
             raise Mismatch(f"Expected `{self.name}`, got `{_wire_of(data).__name__}`")
@@ -370,7 +491,7 @@ class _Dict(Codec):
             raise Mismatch(str(error)) from None
 
 
-class UnionCodec(Codec):
+class UnionCodec(_Compound):
     """Several alternatives. Data without a wrapper is read as the first alternative that fits."""
 
     def __init__(self, node: shapes.UnionType, use: Use) -> None:
@@ -391,11 +512,20 @@ class UnionCodec(Codec):
             codec for codec in self.alternatives if is_ambiguous and {*shared, dict} & {*codec.wire}
         ]
         self.wire = (*wires, *[dict] * is_ambiguous)
+        self._by_class = {
+            cls: [each for each in self.alternatives if cls in each.classes] for cls in self.classes
+        }
+        self.shortcuts = [
+            shortcut
+            for codec in self.alternatives
+            for shortcut in codec.shortcuts
+            if self._by_class[shortcut.cls] == [codec] and codec not in self.wrapped
+        ]
 
     def choose(self, value: Any) -> Codec:
         """Return the alternative to which a value belongs."""
         for cls in type(value).__mro__:
-            if candidates := [codec for codec in self.alternatives if cls in codec.classes]:
+            if candidates := self._by_class.get(cls):
                 break
         else:  # such as an int for a float, or a tuple for a list
             candidates = [codec for codec in self.alternatives if codec.classes != (type(None),)]
@@ -421,7 +551,33 @@ class UnionCodec(Codec):
             else codec.plain(value)
         )
 
-    def decode(self, data: Any) -> Any:
+    def _make_draft(self) -> _Draft | None:
+        """Return a draft if msgspec chooses the same alternative as `_decode_parts`."""
+        others = [codec for codec in self.alternatives if codec.classes != (type(None),)]
+        drafts = [codec.draft for codec in others]
+        if self.wrapped or not drafts or any(draft.annotation is Raw for draft in drafts):
+            return None
+        annotation = reduce(or_, [draft.annotation for draft in drafts])
+        if len(others) < len(self.alternatives):
+            annotation |= None
+        if len(drafts) == 1:
+            finish = drafts[0].finish
+            return _Draft(annotation, finish and (lambda draft: None if draft is None else finish(draft)))
+        if all(
+            type(codec) is _Scalar and codec.classes[0] in (int, float, str, bool) and not codec._limits
+            for codec in others
+        ):
+            return _Draft(annotation)
+        if all(getattr(codec, "tag", None) is not None for codec in others):
+            finishers: dict[type, Any] = {draft.annotation: draft.finish for draft in drafts}
+            with suppress(TypeError):  # two tags are equal, or have different fields or types
+                Decoder(annotation)
+                return _Draft(
+                    annotation, lambda draft: None if draft is None else finishers[type(draft)](draft)
+                )
+        return None
+
+    def _decode_parts(self, data: Any) -> Any:
         if data == _NIL and type(None) in self.classes:
             return None
         if self.wrapped and memoryview(data)[: len(_WRAPPER_START)] == _WRAPPER_START:
@@ -492,7 +648,7 @@ def conversion_in(data: Any) -> str:
 class _Field:
     def __init__(self, field: shapes.Field, step: str | int, use: Use) -> None:
         self.name, self.key, self.step, self.default = field.name, field.encode_name, step, field.default
-        self.codec = codec_of(field.type, use)
+        self.codec, self.required = codec_of(field.type, use), field.required
         self._field = field
 
     @cached_property
@@ -529,6 +685,40 @@ class _Field:
                 return self._new_default()
             raise Mismatch.at(self.step, error) from None
 
+    @property
+    def shortcuts(self) -> Sequence[_Shortcut]:
+        """The shortcuts of the field's type, except those that would take a default without an encoding."""
+        return [
+            each
+            for each in self.codec.shortcuts
+            if each.cls is not type(self.default) or self.encoded_default is not _NO_ENCODING
+        ]
+
+    @property
+    def draft(self) -> _Draft:
+        return _Draft(Raw, self.decode) if self.has_inexact_default else self.codec.draft
+
+    def is_plain_default(self, data: Raw | None) -> bool:
+        """Return whether data stands for the default itself, if a model lists the field as unset.
+
+        pydantic does not convert a default, so `price: float = 0` holds an int.
+        """
+        return isinstance(self.default, (str, int, float, tuple)) and data == self.encoded_default
+
+    @cached_property
+    def has_inexact_default(self) -> bool:
+        """Whether `is_plain_default` may change the result of decoding, so that a draft must keep the bytes."""
+        default = self.default
+        if not self.codec.use.is_in_model or not isinstance(default, (str, int, float, tuple)):
+            return False
+        # A tuple may hold anything, and other codecs may run the user's code.
+        if isinstance(self.codec, (_Scalar, _Literal, UnionCodec)) and not isinstance(default, tuple):
+            with suppress(*_ERRORS):
+                if self.codec.draft.finish is None:
+                    decoded = self.codec.decode(self.encoded_default)
+                    return type(decoded) is not type(default) or decoded != default
+        return True
+
     def is_omitted(self, value: Any) -> bool:
         """Return whether `omit_defaults` leaves out a value."""
         factory = self._field.default_factory
@@ -539,7 +729,7 @@ class _Field:
 
     def _missing(self) -> Any:
         factory = self._field.default_factory
-        if self._field.required:
+        if self.required:
             raise Mismatch(f"Object missing required field `{self.key}`")
         if isinstance(factory, CallerDefault):
             raise Mismatch(
@@ -552,7 +742,48 @@ class _Field:
         return ORDERED[type(value)](value) if type(value) in ORDERED else value
 
 
-class _Record(Codec):
+def _fields_encoder(
+    fields: Sequence[_Field], head: Mapping[str, Any], read: str, absent: object
+) -> Callable[[Any], dict[str, Any]]:
+    """Generate a function that applies `_Field.plain` to each field of an object, with the shortcuts inlined.
+
+    Args:
+        fields: the fields in the order of their encoding.
+        head: the items that precede the fields.
+        read: the source text that gets the field `{name}` of `source`.
+        absent: what `read` gives for a field that is left out.
+    """
+    # Names and classes are passed as variables, so the source contains no text of a user.
+    scope: dict[str, Any] = {
+        "__name__": __name__,
+        "UTC": UTC,
+        "to_builtins": msgspec.to_builtins,
+        "UNSET": UNSET,
+    }
+    scope |= {"head": head, "absent": absent}
+    lines = ["def plain_fields(source):", "data = {**head}" if head else "data = {}"]
+    for at, field in enumerate(fields):
+        scope |= {f"name{at}": field.name, f"key{at}": field.key, f"plain{at}": field.plain}
+        lines.append("v = " + read.format(name=f"name{at}"))
+        cases = []
+        for number, (cls, condition, result) in enumerate(field.shortcuts):
+            scope[f"class{at}_{number}"] = cls
+            cases.append(f"type(v) is class{at}_{number} and {condition}: data[key{at}] = {result}")
+        cases.append(f"v is not absent: data[key{at}] = plain{at}(v)")
+        lines += [f"{'elif' if number else 'if'} {case}" for number, case in enumerate(cases)]
+    exec(_compiled("\n    ".join([*lines, "return data"])), scope)  # noqa: S102
+    function: Callable[[Any], dict[str, Any]] = scope["plain_fields"]
+    return function
+
+
+@cache
+def _compiled(source: str) -> CodeType:
+    return compile(
+        source, f"{__file__} (generated)", "exec"
+    )  # by its path, a frame is known as raftlog's own
+
+
+class _Record(_Compound):
     def __init__(self, node: ObjectType, use: Use) -> None:
         super().__init__(node, use)
         self._node = node
@@ -603,16 +834,18 @@ class _Record(Codec):
             self._check_other_class(value)
         if self._may_hide_attributes and not self.use.is_result and (loss := undeclared_attribute(value)):
             raise Mismatch(f"The object {loss}")
-        data = dict(self._head)
-        for field in self._written:
-            if (item := getattr(value, field.name, UNSET)) is not UNSET or self._is_array:
-                data[field.key] = field.plain(item)
+        data = self._plain_declared(value)
         for field in reversed(self._fields) if self._omits_defaults else ():
             if field.is_omitted(getattr(value, field.name)):
                 data.pop(field.key, None)
             elif self._is_array:
                 break
         return list(data.values()) if self._is_array else data
+
+    @cached_property
+    def _plain_declared(self) -> Callable[[Any], dict[str, Any]]:
+        absent = _ABSENT if self._is_array else UNSET
+        return _fields_encoder(self._written, self._head, "getattr(source, {name}, UNSET)", absent)
 
     def _fields_in(self, value: Any) -> dict[Any, Any]:
         """Return the fields, by name, that a dict or an object of another class supplies."""
@@ -654,7 +887,61 @@ class _Record(Codec):
                 f"`{kind}` would arrive as `{self.name}`, without `{min(lost)}`: annotate a union of both"
             )
 
-    def decode(self, data: Any) -> Any:
+    def _make_draft(self) -> _Draft | None:
+        if (
+            self._cls is dict or self._undoes_hook
+        ):  # the order of the keys, or the bytes of the fields, are needed
+            return None
+        struct, steps, build = self._draft_struct(), self._draft_steps(), self._build
+
+        def finish(draft: Any) -> Any:
+            values = asdict(draft)
+            if steps:
+                _finish_fields(steps, values)
+            return build(values)
+
+        return struct and _Draft(struct, finish)
+
+    def _draft_struct(self, *more: tuple[str, Any, Any]) -> Any:
+        """Return a struct with the drafts of the fields, or None if no struct can have their names."""
+        if not all(field.name.isidentifier() and not field.name.startswith("__") for field in self._fields):
+            return None
+        declarations: list[Any] = []
+        may_be_absent = True
+        for field in reversed(self._fields):
+            may_be_absent = not field.required and (may_be_absent or not self._is_array)
+            declarations.append((field.name, field.draft.annotation, *[UNSET] * may_be_absent))
+        try:
+            struct = msgspec.defstruct(
+                "Draft",
+                [*reversed(declarations), *more],
+                rename={_UNSET_FIELD: UNSET_KEY} | {field.name: field.key for field in self._fields},
+                tag=self.tag,
+                tag_field=None if self.tag is None else getattr(self._node, "tag_field", None),
+                array_like=self._is_array,
+                kw_only=True,
+                forbid_unknown_fields=True,
+                gc=False,
+            )
+        except ValueError:  # a key has a quote
+            return None
+        encode(struct.__struct_encode_fields__)  # see `type_tree._prepare_names`
+        return struct
+
+    def _draft_steps(self) -> list[tuple[_Field, Callable[[Any], Any] | None]]:
+        """Return the fields whose drafts may differ from their values, each with the function that finishes it."""
+        pairs = ((field, field.draft.finish) for field in self._fields)
+        return [(field, finish) for field, finish in pairs if finish is not None or not field.required]
+
+    def _build(self, values: dict[str, Any]) -> Any:
+        try:
+            if isinstance(self._node, shapes.DataclassType):
+                return build_dataclass(self._cls, values)
+            return self._cls(**values)
+        except (TypeError, ValueError) as error:  # from `__post_init__`
+            raise Mismatch(str(error)) from None
+
+    def _decode_parts(self, data: Any) -> Any:
         parts = self._split(data)
         for key, tag in self._head.items():
             if key in parts and (got := msgspec.msgpack.decode(parts[key])) != tag:
@@ -662,13 +949,7 @@ class _Record(Codec):
         values = {field.name: field.decode(parts.get(field.key)) for field in self._fields}
         if self._cls is dict:
             return {self._names[key]: values[self._names[key]] for key in parts if key in self._names}
-        try:
-            if isinstance(self._node, shapes.DataclassType):
-                value = build_dataclass(self._cls, values)
-            else:
-                value = self._cls(**values)
-        except (TypeError, ValueError) as error:  # from `__post_init__`
-            raise Mismatch(str(error)) from None
+        value = self._build(values)
         # The hook must run, as it may set other attributes, but the sender's hook has already converted the fields.
         for field in self._fields if self._undoes_hook else ():
             if field.key in parts:
@@ -693,11 +974,28 @@ class _Record(Codec):
         return parts
 
 
+def _finish_fields(
+    steps: Sequence[tuple[_Field, Callable[[Any], Any] | None]], values: dict[str, Any]
+) -> list[str]:
+    """Replace the drafts of an object's fields by their values. Return the names of the fields that the data lacks."""
+    missing = []
+    for field, finish in steps:
+        if (draft := values[field.name]) is UNSET:
+            values[field.name] = field.decode(None)
+            missing.append(field.name)
+        elif finish is not None:
+            values[field.name] = finish(draft)
+    return missing
+
+
 class _Model(_Record):
     def __init__(self, node: ModelType, use: Use) -> None:
         super().__init__(node, use := use._replace(is_in_model=True))
         self._private = [_Field(field, field.name, use) for field in node.private]
         self._extra = None if node.extra is None else codec_of(node.extra, use)
+        self._new, self._field_names = self._cls.__new__, frozenset(self._by_name)
+        self._has_post_init = bool(self._cls.__pydantic_post_init__)
+        self._has_usual_state = is_of_pydantic(self._cls.__setstate__) and not is_root_model(self._cls)
 
     def plain(self, value: Any) -> Any:
         if type(value) is not self._cls:
@@ -707,16 +1005,18 @@ class _Model(_Record):
                 )
             self._check_other_class(value)
         values = vars(value)  # an attribute of a deprecated field would warn
-        data = {field.key: field.plain(values[field.name]) for field in self._fields if field.name in values}
-        if len(values) > len(data) or self._cls.__pydantic_post_init__:
+        data = self._plain_declared(values)
+        if len(values) > len(data) or self._has_post_init:
             names = {*values, *(getattr(value, "__pydantic_private__", None) or ())}
             names -= {*self._by_name, *self._cls.__private_attributes__}
             if not self.use.is_result and (
                 lost := [name for name in names if not hasattr(type(value), name)]
             ):
                 raise Mismatch(f"The attribute `{min(lost)}` would be dropped: annotate it in {self.name}")
-        given, present = getattr(value, "model_fields_set", self._by_name), self._names
-        if unset := [key for key in data if present[key] not in given]:
+        given = getattr(value, "__pydantic_fields_set__", self._field_names)
+        if not self._field_names.issubset(given) and (
+            unset := [key for key in data if self._names[key] not in given]
+        ):
             data[UNSET_KEY] = unset
         for field in self._private:
             if (item := getattr(value, field.name, UNSET)) is not UNSET:
@@ -725,8 +1025,12 @@ class _Model(_Record):
             data[EXTRA_KEY] = self._extra.plain(extra)
         return data
 
+    @cached_property
+    def _plain_declared(self) -> Callable[[Any], dict[str, Any]]:
+        return _fields_encoder(self._fields, {}, "source.get({name}, absent)", _ABSENT)
+
     def _plain_fields(self, given: Mapping[str, Any]) -> Any:
-        if self._cls.__pydantic_post_init__:  # decoding does not run that hook
+        if self._has_post_init:  # decoding does not run that hook
             raise Mismatch(
                 f"Expected `{self.name}`, whose private attributes or `model_post_init` need its constructor"
             )
@@ -738,18 +1042,37 @@ class _Model(_Record):
             EXTRA_KEY: self._extra.plain({name: item for name, item in given.items() if name not in known})
         }
 
-    def decode(self, data: Any) -> Any:
+    def _make_draft(self) -> _Draft | None:
+        if self._private or self._extra is not None:
+            return None
+        steps, names, build = self._draft_steps(), self._field_names, self._build_model
+        if not steps:
+            struct = self._draft_struct()
+            return struct and _Draft(struct, lambda draft: build(asdict(draft), OrderedSet(names)))
+        inexact = [field for field in self._fields if field.has_inexact_default]
+        name_of = self._names.get
+
+        def finish(draft: Any) -> Any:
+            values, given = asdict(draft), OrderedSet(names)
+            if unset := values.pop(_UNSET_FIELD):
+                for field in inexact:
+                    if field.key in unset and field.is_plain_default(values[field.name]):
+                        values[field.name] = UNSET
+                given.difference_update(map(name_of, unset))
+            if missing := _finish_fields(steps, values):
+                given.difference_update(missing)
+            return build(values, given)
+
+        struct = self._draft_struct((_UNSET_FIELD, list[str], None))
+        return struct and _Draft(struct, finish)
+
+    def _decode_parts(self, data: Any) -> Any:
         parts = self._split(data)
         unset = _decode_names(parts[UNSET_KEY]) if UNSET_KEY in parts else ()
         values, given = {}, OrderedSet[str]()
         for field in self._fields:
             part = parts.get(field.key)
-            # pydantic does not convert a default, so `price: float = 0` holds an int.
-            if (
-                field.key in unset
-                and part == field.encoded_default
-                and isinstance(field.default, str | int | float | tuple)
-            ):
+            if field.key in unset and field.is_plain_default(part):
                 part = None
             values[field.name] = field.decode(part)
             if part is not None and field.key not in unset:
@@ -757,18 +1080,28 @@ class _Model(_Record):
         extra: Any = self._extra and (self._extra.decode(parts[EXTRA_KEY]) if EXTRA_KEY in parts else {})
         given.update(extra or ())
         private = {field.name: field.decode(parts.get(field.key)) for field in self._private}
-        # This is how a model is unpickled. `model_construct` would run `model_post_init` again.
-        model = self._cls.__new__(self._cls)
-        model.__setstate__(
-            {
-                "__dict__": values,
-                "__pydantic_fields_set__": given,
-                "__pydantic_extra__": extra,
-                "__pydantic_private__": {name: item for name, item in private.items() if item is not UNSET}
-                if private
-                else None,
-            }
-        )
+        present = {name: item for name, item in private.items() if item is not UNSET} if private else None
+        return self._build_model(values, given, extra, present)
+
+    def _build_model(
+        self, values: dict[str, Any], given: set[str], extra: Any = None, private: Any = None
+    ) -> Any:
+        """Build a model as unpickling does. `model_construct` would run `model_post_init` again."""
+        model = self._new(self._cls)
+        if self._has_usual_state:  # `BaseModel.__setstate__` does the same, at twice the cost
+            _set_attribute(model, "__pydantic_fields_set__", given)
+            _set_attribute(model, "__pydantic_extra__", extra)
+            _set_attribute(model, "__pydantic_private__", private)
+            _set_attribute(model, "__dict__", values)
+        else:
+            model.__setstate__(
+                {
+                    "__dict__": values,
+                    "__pydantic_fields_set__": given,
+                    "__pydantic_extra__": extra,
+                    "__pydantic_private__": private,
+                }
+            )
         return model
 
 
