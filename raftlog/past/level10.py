@@ -11,6 +11,7 @@ from raftlog.machine.atomic.limits import ROW_OVERHEAD, TableLimitExceeded
 from raftlog.machine.atomic.records.key_codec import KeyCodec
 from raftlog.machine.atomic.transaction import (
     ABSENT,
+    Found,
     Mode,
     OpenTable,
     Slot,
@@ -37,13 +38,13 @@ class Level10Transaction(Transaction):
     def keys_of(self, table: TableType) -> KeyCodec:
         return table.keys_in_utc
 
-    def get(self, table: StoredTable, key: bytes, stored: bytes | None = None) -> Any:
+    def get(self, table: StoredTable, key: bytes, found: Found = None) -> Any:
         opened = self._tables.get(table) or self._open(table)
         if (slot := opened.slots.get(key)) is not None:
             if opened.pending is not None:
                 opened.pending.expose(key)
             return slot.value
-        if (stored := stored or table.rows.get(key)) is None:
+        if (stored := found if isinstance(found, bytes) else table.rows.get(key)) is None:
             return ABSENT
         codec = table.type.values
         if codec.is_immutable:

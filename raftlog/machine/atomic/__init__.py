@@ -19,6 +19,7 @@ feature levels 10 and 11.
 - `key_index`: finds the watched queries that have read a changed key.
 - `paging`: the built-in query behind the pages of rows in the console and in `raftlog tables`.
 - `comparison`: finds the rows that a long call has not changed.
+- `outline`: finds untouched rows sooner, if a loop has decoded them.
 - `value_codec`, `limits`: the encoding of values, and the max sizes of keys and values.
 - `records`: a table's encoded rows, and the files that hold them.
 - `table_stream`: the chunks of a snapshot with tables.

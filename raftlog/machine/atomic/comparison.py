@@ -102,7 +102,7 @@ class _Walk:
             return
         for cls in classes:
             same = column if len(classes) == 1 else column.select(map(is_, types.values, repeat(cls)))
-            if _is_atom(cls):
+            if is_atom(cls):
                 self._keep_equal(same, same.apply(repr) if cls in _BY_TEXT and self._is_exact else same)
             else:  # what a row shares with its copy, such as a logger, is no part of the row
                 self._visit_objects(cls, self._unvisited(same.select(map(is_not, same.values, same.copies))))
@@ -166,7 +166,7 @@ class _Walk:
             self._add_items(column)
             if base is deque:
                 self._keep_equal(column, column.apply(attrgetter("maxlen")))
-        elif not _has_only_attributes(cls):
+        elif not has_only_attributes(cls):
             self._keep_equal(column, column.apply(_opaque_state))
             return
         if cls.__dictoffset__:
@@ -194,7 +194,7 @@ class _Walk:
 
 
 @cache
-def _is_atom(cls: Any) -> bool:
+def is_atom(cls: Any) -> bool:
     """Return whether the instances of a class are constants without mutable parts."""
     return (
         cls in _BY_EQUALITY | _BY_TEXT
@@ -208,7 +208,7 @@ def _is_constant(value: Any) -> bool:
     if isinstance(value, tuple | frozenset):
         return not hasattr(value, "__dict__") and all(map(_is_constant, value))
     cls: Any = type(value)
-    return _is_atom(cls)
+    return is_atom(cls)
 
 
 def _is_normalized(value: Any, copy: object) -> bool:
@@ -218,7 +218,7 @@ def _is_normalized(value: Any, copy: object) -> bool:
 
 
 @cache
-def _has_only_attributes(cls: Any) -> bool:
+def has_only_attributes(cls: Any) -> bool:
     """Return whether an instance's `__dict__` and slots are its whole state."""
     if cls is SimpleNamespace or hasattr(cls, "__struct_fields__") or field_names(cls):
         return True

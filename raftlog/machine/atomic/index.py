@@ -280,8 +280,7 @@ class Index[F, K, V]:
             if start < stop
         ]
         # A merge begins all scans at once, so a row cannot move into a scan that has yet to begin.
-        for entry, _ in scans[0] if len(scans) == 1 else heapq.merge(*scans, reverse=reverse):
-            yield entry
+        yield from scans[0] if len(scans) == 1 else heapq.merge(*scans, reverse=reverse)
 
     def _count(self, ranges: _Ranges) -> int:
         if self._refresh().is_empty:

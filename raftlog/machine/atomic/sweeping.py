@@ -9,13 +9,18 @@ Every few megabytes, a sweep compares the open rows with their stored bytes:
 
 Only fetching a lost row fails, so a single pass over a table of any size succeeds. A row that its transaction would
 reject counts as changed, because the call may still correct the row.
+
+A long loop decodes its rows in runs, and takes an `Outline` of each run, so that intact runs are forgotten without a
+second decoding. Runs follow the records, which differ between replicas. So only a query opens a whole run at once, and
+forgets it right behind the loop. Any other call opens the same rows as without runs, and has the same sweeps.
 """
 
 import copy
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import compress, starmap
+from itertools import compress, repeat, starmap
+from operator import attrgetter
 from typing import Any, ClassVar, Final, NamedTuple, TypeAlias
 
 from xxhash import xxh3_64_intdigest, xxh3_128_digest
@@ -23,7 +28,19 @@ from xxhash import xxh3_64_intdigest, xxh3_128_digest
 from raftlog.machine.atomic import limits, transaction
 from raftlog.machine.atomic.comparison import compare
 from raftlog.machine.atomic.limits import ROW_OVERHEAD, TableLimitExceeded
-from raftlog.machine.atomic.transaction import ABSENT, Mode, OpenTable, Row, Slot, StoredTable, Transaction
+from raftlog.machine.atomic.outline import Outline
+from raftlog.machine.atomic.records.rows import Record
+from raftlog.machine.atomic.transaction import (
+    ABSENT,
+    Found,
+    Mode,
+    OpenTable,
+    Row,
+    Run,
+    Slot,
+    StoredTable,
+    Transaction,
+)
 from raftlog.machine.atomic.value_codec import ValueCodec
 from raftlog.machine.values.references import find_unreachable
 from raftlog.machine.values.unstored import large_attributes
@@ -31,7 +48,10 @@ from raftlog.machine.values.unstored import large_attributes
 _MAX_UNMEASURED: Final = 4
 """The number of rows that a command may use before they are measured. Most commands end sooner."""
 _BATCH_BYTES: Final = 64 << 10
+_RUNS_PER_SWEEP: Final = 32
 _QUERY: Final = Mode.QUERY
+_stored: Final = attrgetter("stored")
+_value: Final = attrgetter("value")
 _Slots: TypeAlias = dict[bytes, Slot]
 
 
@@ -62,14 +82,15 @@ class SweepingTransaction(Transaction):
         self._lost: _LostRows | None = None
         """None until the altered rows exceed the limit."""
 
-    def get(self, table: StoredTable, key: bytes, stored: bytes | None = None) -> Any:
+    def get(self, table: StoredTable, key: bytes, found: Found = None) -> Any:
         opened, codec = self._tables.get(table) or self._open(table), table.type.values
         if (slot := opened.slots.get(key)) is None and codec.is_constant and self._lost is None:
-            return ABSENT if (stored := stored or table.rows.get(key)) is None else codec.decode(stored)
+            stored = found if type(found) is bytes else table.rows.get(key)
+            return ABSENT if stored is None else codec.decode(stored)
         if (
             len(self._unmeasured) >= _MAX_UNMEASURED or (slot is None and self._room < 0)
         ) and self._make_room():
-            slot, stored = opened.slots.get(key), None
+            slot, found = opened.slots.get(key), None
         if slot is not None:
             self._note_use(slot, codec)
             if opened.pending is not None:
@@ -77,21 +98,59 @@ class SweepingTransaction(Transaction):
             if self.savepoints is not None:
                 self.savepoints.before_use((table, key), slot.value)
             return slot.value
-        if (stored := stored or table.rows.get(key)) is None:
+        if found is None and (found := table.rows.get(key)) is None:
             return ABSENT
         if self._lost is not None:
             self._lost.check(table, key)
-        value = opened.held.pop(key).value if (is_held := key in opened.held) else codec.decode(stored)
-        opened.slots[key] = slot = Slot(value, stored, False, size := len(stored))
+        if is_held := key in opened.held:
+            stored = table.rows.get(key) or b""
+            slot = Slot(opened.held.pop(key).value, stored, False, len(stored))
+        else:
+            slot = found if isinstance(found, Slot) else Slot(codec.decode(found), found, False, len(found))
+        opened.slots[key] = slot
         if opened.pending is not None:
             opened.pending.expose(key)
         if self.savepoints is not None:
-            self.savepoints.note_fetch((table, key), size, is_decoded=not is_held)
-            self.savepoints.before_use((table, key), value)
-        self._room -= ROW_OVERHEAD + len(key) + size
+            self.savepoints.note_fetch((table, key), slot.size, is_decoded=not is_held)
+            self.savepoints.before_use((table, key), slot.value)
+        self._room -= ROW_OVERHEAD + len(key) + slot.size
         if self.mode is not _QUERY:
             self._unmeasured[slot] = codec
-        return value
+        return slot.value
+
+    def read_ahead(
+        self, table: StoredTable, records: Iterator[Record]
+    ) -> Iterator[Iterable[tuple[bytes, Found]]]:
+        codec, opened = table.type.values, self._open(table)
+        # A hook would notice that it runs early, or for a row that the loop never reaches.
+        if codec.is_constant or codec.runs_user_code:
+            yield from Transaction.read_ahead(self, table, records)
+            return
+        passed, max_size = 0, transaction.SWEEP_BYTES // _RUNS_PER_SWEEP
+        while batch := _join(records, min(passed // 4, max_size)):
+            keys, stored, size = batch
+            if is_free := self.mode is _QUERY and opened.pending is None and self.savepoints is None:
+                # The loop's variable still refers to the last run.
+                self._room += _forget_intact_runs(opened, keep=1)
+                if self._room < 0:
+                    self._make_room()
+            # Most loops end early, and long before a sweep.
+            is_long, passed = passed > max_size, passed + size
+            is_new = is_long and opened.slots.keys().isdisjoint(keys) and opened.held.keys().isdisjoint(keys)
+            if not (is_new and (decoded := _try_decoding(codec, stored))):
+                yield zip(keys, stored, strict=False)
+                continue
+            slots, run = decoded[0], Run(keys, stored, size, decoded[1])
+            if is_free and self._lost is None:
+                opened.slots.update(zip(keys, slots, strict=True))
+                self._room -= size
+                slots.clear()
+                yield zip(keys, stored, strict=False)
+            else:
+                # The list must not keep a row alive, which may grow before a sweep forgets it.
+                slots.reverse()
+                yield zip(keys, map(list.pop, repeat(slots)), strict=False)
+            opened.runs.append(run)
 
     def store_rows(self, total: int = 0, limit: int = 0) -> None:
         if self._sweeps:
@@ -173,6 +232,7 @@ class SweepingTransaction(Transaction):
         self._measured.clear()
         size, altered = 0, dict[StoredTable, _Slots]()
         for table, opened in self._tables.items():
+            _forget_intact_runs(opened)
             rows = opened.slots | {key: slot for key, slot in opened.held.items() if slot.due == self._sweeps}
             changed = {key: slot for key, slot in rows.items() if not slot.stored}
             if changed:
@@ -348,6 +408,40 @@ class _LostRows:
                 f"{limits.MAX_CHANGED_BYTES:,} bytes of rows in ways that are not stored: keep temporary values in "
                 "a local dict, or use each row only once"
             )
+
+
+def _join(records: Iterator[Record], min_size: int) -> tuple[list[bytes], list[bytes], int] | None:
+    """Return the keys, values and size of the next records that exceed a size together. None if no rows are left."""
+    keys, stored, size = list[bytes](), list[bytes](), 0
+    for record in records:
+        keys += record.keys
+        stored += record.values
+        size += record.size + ROW_OVERHEAD * len(record.keys)
+        if size > min_size and keys:
+            break
+    return (keys, stored, size) if keys else None
+
+
+def _try_decoding(codec: ValueCodec, stored: list[bytes]) -> tuple[list[Slot], Outline] | None:
+    try:
+        outline = Outline(values := list(map(codec.decode, stored)))
+    except Exception:  # noqa: BLE001 - `get` raises an error of decoding again, if the loop comes that far
+        return None
+    return list(map(Slot, values, stored, repeat(False), map(len, stored))), outline
+
+
+def _forget_intact_runs(opened: OpenTable, *, keep: int = 0) -> int:
+    """End all runs except the latest to `keep`. Forget the rows of the intact runs, and return their size."""
+    size = 0
+    while len(opened.runs) > keep:
+        run = opened.runs.pop(0)
+        slots = list(filter(None, map(opened.slots.get, run.keys)))
+        # An assignment drops the stored bytes.
+        if list(map(_stored, slots)) == run.stored and run.outline.matches(map(_value, slots)):
+            size += run.size
+            for key in run.keys:
+                del opened.slots[key]
+    return size
 
 
 def _compare(

@@ -18,7 +18,7 @@ from raftlog.machine.atomic import limits
 from raftlog.machine.atomic.limits import MAX_KEY_BYTES, ROW_OVERHEAD, TableLimitExceeded
 from raftlog.machine.atomic.records.key_codec import END, FIRST
 from raftlog.machine.atomic.store import Store
-from raftlog.machine.atomic.transaction import ABSENT, Mode, StoredTable, TableType, scan
+from raftlog.machine.atomic.transaction import ABSENT, Mode, StoredTable, TableType, Transaction, scan
 from raftlog.machine.shard_key import key_of_range
 from raftlog.machine.tracking.key_lookups import check_miss, running_scope
 from raftlog.past.levels import RELEASE_0_6
@@ -214,26 +214,7 @@ class Table[K, V](MutableMapping[K, V]):
         Example:
             newest = list(islice(self.messages.range(prefix=(room,), reverse=True), 20))
         """
-        store, table = self._parts
-        keys = store.keys_of(table)
-        low, high = (FIRST, END) if prefix is None else keys.prefix_range(prefix)
-        low = low if start is None else max(low, keys.pack_bound(start))
-        high = high if stop is None else min(high, keys.pack_bound(stop))
-        for other in (
-            each for bound in (start, stop) if bound is not None for each in keys.incomparable(bound)
-        ):
-            if any(self._scan(other, other + END, reverse=False)):
-                raise TypeError(
-                    f"the range of {table.type.place} compares datetimes with and without a time zone"
-                )
-        if table.type.is_by_key and (scope := running_scope()) is not None:
-            owner = key_of_range(start, stop, prefix=prefix)
-            if scope.forbids(owner) and not any(self._scan(low, high, reverse=False)):
-                raise scope.shard.lookup_error(table.type.place, owner)
-        return (
-            (keys.unpack(key), store.transaction.get(table, key, stored))
-            for key, stored in self._scan(low, high, reverse=reverse)
-        )
+        return self._range(start, stop, prefix, reverse=reverse, with_keys=True)
 
     @property
     def copy(self) -> Callable[[], dict[K, V]]:
@@ -269,7 +250,7 @@ class Table[K, V](MutableMapping[K, V]):
     def clear(self) -> None:
         """Remove all rows. Each row counts towards the limit for a command's changes."""
         store, table = self._parts
-        for key, _ in self._scan(FIRST, END, reverse=False):
+        for key in self._scan(FIRST, END, reverse=False):
             store.transaction.set(table, key, ABSENT)
 
     def _note_search(self, key: object) -> None:
@@ -328,10 +309,39 @@ class Table[K, V](MutableMapping[K, V]):
     def _keys(self, *, reverse: bool) -> Iterator[K]:
         store, table = self._parts
         unpack = store.keys_of(table).unpack
-        return (unpack(key) for key, _ in self._scan(FIRST, END, reverse=reverse))
+        return (unpack(key) for key in self._scan(FIRST, END, reverse=reverse))
 
-    def _scan(self, start: bytes, stop: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes | None]]:
-        return scan(lambda: self._parts[0].transaction, self._parts[1], start, stop, reverse=reverse)
+    def _values(self, *, reverse: bool) -> Iterator[V]:
+        store, table = self._parts
+        if store.keys_of(table) is not table.type.keys:  # in an old log, decoding a key may fail the command
+            return (value for _, value in self.range(reverse=reverse))
+        return self._range(None, None, None, reverse=reverse, with_keys=False)
+
+    def _range(self, start: Any, stop: Any, prefix: Any, *, reverse: bool, with_keys: bool) -> Iterator[Any]:
+        store, table = self._parts
+        keys = store.keys_of(table)
+        low, high = (FIRST, END) if prefix is None else keys.prefix_range(prefix)
+        low = low if start is None else max(low, keys.pack_bound(start))
+        high = high if stop is None else min(high, keys.pack_bound(stop))
+        for other in (
+            each for bound in (start, stop) if bound is not None for each in keys.incomparable(bound)
+        ):
+            if any(self._scan(other, other + END, reverse=False)):
+                raise TypeError(
+                    f"the range of {table.type.place} compares datetimes with and without a time zone"
+                )
+        if table.type.is_by_key and (scope := running_scope()) is not None:
+            owner = key_of_range(start, stop, prefix=prefix)
+            if scope.forbids(owner) and not any(self._scan(low, high, reverse=False)):
+                raise scope.shard.lookup_error(table.type.place, owner)
+        unpack = keys.unpack if with_keys else None
+        return scan(self._transaction, table, low, high, reverse=reverse, reads_values=True, unpack=unpack)
+
+    def _scan(self, start: bytes, stop: bytes, *, reverse: bool) -> Iterator[bytes]:
+        return scan(self._transaction, self._parts[1], start, stop, reverse=reverse)
+
+    def _transaction(self) -> Transaction:
+        return self._parts[0].transaction
 
 
 def _check_unchanged(place: str, assigned: Mapping[Any, Any], copied: dict[Any, Any]) -> None:
@@ -366,7 +376,7 @@ class _Values[V](ValuesView[V]):
         return any(each is value or each == value for each in self)
 
     def __iter__(self) -> Iterator[V]:
-        return (value for _, value in self._mapping.range())
+        return self._mapping._values(reverse=False)
 
     def __reversed__(self) -> Iterator[V]:
-        return (value for _, value in self._mapping.range(reverse=True))
+        return self._mapping._values(reverse=True)

@@ -4,8 +4,10 @@ Within a call, a key has one object. At the end, all objects are encoded, and on
 call that raises simply drops its transaction.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from enum import Enum, auto
+from itertools import chain
 from typing import Any, ClassVar, Final, Protocol, TypeAlias
 
 import msgspec
@@ -14,8 +16,9 @@ from sortedcontainers import SortedList
 
 from raftlog.machine.atomic import limits
 from raftlog.machine.atomic.limits import ROW_OVERHEAD, TableLimitExceeded
+from raftlog.machine.atomic.outline import Outline
 from raftlog.machine.atomic.records.key_codec import KeyCodec, key_codec
-from raftlog.machine.atomic.records.rows import Rows
+from raftlog.machine.atomic.records.rows import Record, Rows
 from raftlog.machine.atomic.value_codec import ValueCodec, describe_type
 from raftlog.machine.shard_key import ShardNumbers
 from raftlog.machine.values.conversions import Converted
@@ -59,13 +62,23 @@ class TableType:
         """A hash of both types. Rows that were written under another signature must be converted."""
 
 
-class _Loop(msgspec.Struct, eq=False):
-    """The keys that a running loop has yet to pass."""
+@dataclass(eq=False, slots=True)
+class _Loop:
+    """A running loop over the keys with `start <= key < stop`."""
 
     start: bytes
     stop: bytes
+    is_reverse: bool
     existed: dict[bytes, bool]
     """Maps each key that was added or removed during the loop to whether that key existed when the loop began."""
+    last: bytes | None = None
+    """The latest key that the loop has reached."""
+
+    def remaining(self) -> tuple[bytes, bytes]:
+        """Return the start and stop of the keys that the loop has yet to pass."""
+        if self.last is None:
+            return self.start, self.stop
+        return (self.start, self.last) if self.is_reverse else (self.last + b"\0", self.stop)
 
 
 class StoredTable(msgspec.Struct, eq=False):
@@ -97,12 +110,27 @@ class Slot(msgspec.Struct, eq=False):
     pause: int = 0
 
 
+Found: TypeAlias = bytes | Slot | None
+"""What a loop knows of a stored row: its bytes, or a slot that is decoded and not open yet. None for an added row."""
+
+
+class Run(msgspec.Struct, eq=False):
+    """Consecutive rows that a loop has decoded together, and their outline before the call's code got them."""
+
+    keys: list[bytes]
+    stored: list[bytes]
+    size: int
+    outline: Outline
+
+
 class OpenTable(msgspec.Struct):
     """The rows of a table that a transaction has fetched, assigned or removed."""
 
     slots: dict[bytes, Slot] = {}
     held: dict[bytes, Slot] = {}
     """The rows that a sweep would have forgotten, but for a reference to them."""
+    runs: list[Run] = []
+    """The runs that loops have opened since the last sweep."""
     growth: int = 0
     added: SortedList[bytes] | None = None
     """The keys that exist and are not stored. They are sorted only once a loop needs them."""
@@ -206,9 +234,15 @@ class Transaction:
         slot = self._open(table).slots.get(key)
         return table.rows.get(key) is not None if slot is None else slot.value is not ABSENT
 
-    def get(self, table: StoredTable, key: bytes, stored: bytes | None = None) -> Any:
-        """Return the value of a key, or `ABSENT`. A loop passes the `stored` bytes that it has already read."""
+    def get(self, table: StoredTable, key: bytes, found: Found = None) -> Any:
+        """Return the value of a key, or `ABSENT`. A loop passes what it has `found`."""
         raise NotImplementedError
+
+    def read_ahead(
+        self, table: StoredTable, records: Iterator[Record]
+    ) -> Iterator[Iterable[tuple[bytes, Found]]]:
+        """Prepare the stored rows of a loop for `get`, in batches. No result may depend on that."""
+        return map(Record.rows, records)
 
     def set(self, table: StoredTable, key: bytes, value: Any) -> None:
         """Assign the value of a key, or remove the key with `ABSENT`."""
@@ -231,7 +265,8 @@ class Transaction:
         elif slot.stored is not None and exists:
             opened.removed_until.clear()
         for loop in tuple(table.loops):
-            if loop.start <= key < loop.stop:
+            start, stop = loop.remaining()
+            if start <= key < stop:
                 loop.existed.setdefault(key, existed)
 
     def store_rows(self, total: int = 0, limit: int = 0) -> None:
@@ -356,54 +391,95 @@ def _size(key: bytes, data: bytes | None) -> int:
 
 
 def scan(
-    current: Callable[[], Transaction], table: StoredTable, start: bytes, stop: bytes, *, reverse: bool
-) -> Iterator[tuple[bytes, bytes | None]]:
-    """Yield the keys in a range that existed when the loop began and still exist, each with its stored bytes.
+    current: Callable[[], Transaction],
+    table: StoredTable,
+    start: bytes,
+    stop: bytes,
+    *,
+    reverse: bool,
+    reads_values: bool = False,
+    unpack: Callable[[bytes], Any] | None = None,
+) -> Iterator[Any]:
+    """Yield the keys in a range that existed when the loop began and still exist.
 
+    With `reads_values`, yield their values instead. If there is also `unpack`, yield pairs of unpacked key and value.
     `current` returns the running transaction. That changes if a unit test calls commands within its loop.
     """
     rows, origin = table.rows, (stop if reverse else start, reverse)
-    table.loops.add(loop := _Loop(start, stop, {}))
-    transaction, version, is_first = current(), rows.version, True
-    opened = transaction._open(table)
+    table.loops.add(loop := _Loop(start, stop, reverse, {}))
+    transaction, existed, is_first = current(), loop.existed, True
     whole, covered = (start, stop), [origin[0], origin[0]]
-    if rows.reads is not None:
+    if is_watched := rows.reads is not None:
         rows.reads.add_range(covered)
-    if (edge := opened.removed_until.get(origin)) is not None:
+    if (edge := transaction._open(table).removed_until.get(origin)) is not None:
         start, stop = (start, edge) if reverse else (edge, stop)
     try:
-        ahead = next(stored := rows.scan(start, stop, reverse=reverse), None)
         while True:
-            if opened.added is None:
-                opened.added = SortedList(
-                    key
-                    for key, slot in opened.slots.items()
-                    if slot.stored is None and slot.value is not ABSENT
-                )
-            added = (
-                next(opened.added.irange(loop.start, loop.stop, (True, False), reverse), None)
-                if opened.added
-                else None
+            opened, version = transaction._open(table), rows.version
+            records = rows.scan_records(start, stop, reverse=reverse)
+            candidates: Iterator[tuple[bytes, Found]] = chain.from_iterable(
+                transaction.read_ahead(table, records) if reads_values else map(Record.rows, records)
             )
-            if added is not None and (ahead is None or (added > ahead[0]) == reverse):
-                key, data = added, None
-            elif ahead is not None:
-                (key, data), ahead = ahead, next(stored, None)
+            # Otherwise, any key that is added from now on did not exist when the loop began.
+            if existed or (opened.slots and _added_keys(opened)):
+                candidates = _with_added(candidates, opened, loop)
+            is_query = transaction.mode is Mode.QUERY
+            for key, found in candidates:
+                loop.last = key
+                if is_watched:
+                    covered[not reverse] = key if reverse else key + b"\0"
+                is_new = existed and not existed.pop(key, True)
+                if (slot := opened.slots.get(key)) is not None and slot.value is ABSENT:
+                    if is_first:
+                        opened.removed_until[origin] = key
+                    continue
+                if is_new:
+                    continue
+                is_first = False
+                if not reads_values:
+                    yield key
+                elif (
+                    slot is not None
+                    and is_query
+                    and opened.pending is None
+                    and transaction.savepoints is None
+                ):
+                    # Nothing needs to know of this use.
+                    yield slot.value if unpack is None else (unpack(key), slot.value)
+                elif unpack is None:
+                    yield transaction.get(table, key, found)
+                else:
+                    yield unpack(key), transaction.get(table, key, found)
+                if version != rows.version or transaction is not current():
+                    break
             else:
                 covered[:] = whole
                 return
-            loop.start, loop.stop = (loop.start, key) if reverse else (key + b"\0", loop.stop)
-            covered[not reverse] = key if reverse else loop.start
-            existed = loop.existed.pop(key, True)
-            if (slot := opened.slots.get(key)) is not None and slot.value is ABSENT:
-                if is_first:
-                    opened.removed_until[origin] = key
-            elif existed:
-                is_first = False
-                yield key, data
-                if version != rows.version or transaction is not current():
-                    transaction, version = current(), rows.version
-                    opened = transaction._open(table)
-                    ahead = next(stored := rows.scan(loop.start, loop.stop, reverse=reverse), None)
+            transaction, (start, stop) = current(), loop.remaining()
     finally:
         table.loops.discard(loop)
+
+
+def _added_keys(opened: OpenTable) -> SortedList[bytes]:
+    if opened.added is None:
+        opened.added = SortedList(
+            key for key, slot in opened.slots.items() if slot.stored is None and slot.value is not ABSENT
+        )
+    return opened.added
+
+
+def _with_added(
+    stored: Iterator[tuple[bytes, Found]], opened: OpenTable, loop: _Loop
+) -> Iterator[tuple[bytes, Found]]:
+    """Merge a loop's stored rows with the keys that the call has added, which may change at each step."""
+    ahead, reverse = next(stored, None), loop.is_reverse
+    while True:
+        keys = _added_keys(opened)
+        added = next(keys.irange(*loop.remaining(), (True, False), reverse), None) if keys else None
+        if added is not None and (ahead is None or (added > ahead[0]) == reverse):
+            yield added, None
+        elif ahead is not None:
+            yield ahead
+            ahead = next(stored, None)
+        else:
+            return

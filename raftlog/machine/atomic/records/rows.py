@@ -66,6 +66,9 @@ class Record(msgspec.Struct, array_like=True, gc=False):
     keys: list[bytes]
     values: list[bytes]
 
+    def rows(self) -> Iterator[tuple[bytes, bytes]]:
+        return zip(self.keys, self.values, strict=True)
+
     def copy(self) -> Record:
         return Record(self.start, self.stop, self.size, self.keys.copy(), self.values.copy())
 
@@ -190,12 +193,19 @@ class Rows:
 
     def scan(self, start: bytes, stop: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """Yield the rows with `start <= key < stop`. The caller adds to `reads` how far a query has come."""
+        return chain.from_iterable(map(Record.rows, self.scan_records(start, stop, reverse=reverse)))
+
+    def scan_records(self, start: bytes, stop: bytes, *, reverse: bool = False) -> Iterator[Record]:
+        """Yield copies of the records in a range, with only the rows of `scan`, in its order. Sizes are unchanged."""
         while start < stop:
             record = self._record_before(stop) if reverse else self._record_at(start)
             part = slice(bisect_left(record.keys, start), bisect_left(record.keys, stop))
-            rows = zip(record.keys[part], record.values[part], strict=True)
+            keys, values = record.keys[part], record.values[part]
+            if reverse:
+                keys.reverse()
+                values.reverse()
             start, stop = (start, record.start) if reverse else (record.stop, stop)
-            yield from reversed(list(rows)) if reverse else rows
+            yield Record(record.start, record.stop, record.size, keys, values)
 
     def count_between(self, start: bytes, stop: bytes) -> int:
         """Return the number of rows with `start <= key < stop`."""
