@@ -522,10 +522,10 @@ def client_of_node(address: str, dialer: Dialer) -> Client:
     return client
 
 
-def reflected_for(client: Client, method: Call | None = None, body: bytes = b"") -> Index:
-    """Return `Client.reflected` of the group that runs an encoded call, or 0 if no single group does."""
+def reflected_for(client: Client, name: str, method: Call | None = None, body: bytes = b"") -> Index:
+    """Return `Client.reflected` of the group of `name` that runs an encoded call, or 0 if no single group does."""
     try:
-        engine = client._root._running_router().started_engine(client._route_name, method, body)
+        engine = client._root._running_router().started_engine(name, method, body)
     except ShardedMachine, NotShardable:
         return 0
     return 0 if engine is None else engine.reflected

@@ -612,15 +612,37 @@ class Calls:
         return results
 
 
-async def run_encoded(calls: Calls, method: Call, body: bytes, *, key_alias: KeyId | None = None) -> Result:
-    """Run an encoded call for a node's HTTP port, and return its encoded result. `calls` must be a view of its own."""
+def run_encoded(
+    client: Calls,
+    name: str,
+    method: Call,
+    body: bytes,
+    deadline: float,
+    level: Level | None,
+    *,
+    key: str | None = None,
+    key_alias: KeyId | None = None,
+    is_probe: bool = False,
+) -> Awaitable[Result]:
+    """Run an encoded call in the state machine `name` for a node's HTTP port. `level` is None for a command.
+
+    A probe goes to a split's child, and only returns the command's stored result, or `NOT_RUN`.
+    """
+    calls = Calls(
+        client._routes,
+        deadline=deadline,
+        level=level or client._level,
+        machine=USER_MACHINE,
+        version=client._version,
+        name=name,
+        idempotency_key=key,
+    )
     calls._key_alias = key_alias
-    return await calls._deliver(body, calls._query_level() if method.is_query else COMMAND, method)
+    return _probe_child(calls, method, body) if is_probe else calls._deliver(body, level, method)
 
 
-async def probe_encoded(calls: Calls, method: Call, body: bytes, *, key_alias: KeyId | None = None) -> Result:
-    """Like `run_encoded` for a view of a split's child, but only return the command's stored result, or `NOT_RUN`."""
-    calls._key_alias, expires_at = key_alias, _now() + calls._deadline
+async def _probe_child(calls: Calls, method: Call, body: bytes) -> Result:
+    expires_at = _now() + calls._deadline
     if isinstance(found := await calls._find_engines(None, b"", expires_at), Result):
         return found
     return await calls._probe(body, method, expires_at) or WAS_SPLIT

@@ -375,6 +375,8 @@ class Router:
 
         Raises ShardedMachine if there are shards, unless `method` and `body` are a call with a key.
         """
+        if name and method is not None and (engine := self.engine(name, method, body)) is not None:
+            return engine
         try:
             target = self.target_of(name, "")
         except NoSuchMachine:

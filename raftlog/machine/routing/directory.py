@@ -103,7 +103,7 @@ class MachineDirectory(msgspec.Struct, frozen=True, dict=True):
         )
         return Topology(groups, self.splits)
 
-    @property
+    @cached_property
     def by_age(self) -> list[ServedMachine]:
         """The only group or shard 0 of each state machine, the oldest state machine first. A split keeps the order."""
         if not self.splits:

@@ -109,7 +109,8 @@ class Access:
 
     def why_denied(self, caller: Caller, role: AccessRole, scope: Scope = CLUSTER) -> str | None:
         """Return why the caller is denied `role` for the whole of `scope`, or None if the caller has that role."""
-        rights = self.rights(caller)
+        if (rights := self.rights(caller)).role() >= role:
+            return None
         if (machine := machine_name_in(scope.machine)) != scope.machine:
             scope = Scope(machine, scope.part)  # a shard has the roles of its state machine
         return None if rights.role(scope) >= role else self._denial_message(caller, rights, role, scope)
@@ -120,7 +121,9 @@ class Access:
         The role for one part, such as a topic, is enough. If `machine` is empty, so is the role for anything in the
         cluster.
         """
-        rights, machine = self.rights(caller), machine_name_in(machine)
+        if (rights := self.rights(caller)).role() >= role:
+            return None
+        machine = machine_name_in(machine)
         has_role = rights.role_within(machine) >= role
         return None if has_role else self._denial_message(caller, rights, role, Scope(machine))
 
@@ -265,8 +268,10 @@ class Permit:
             return self.why_denied(role)
         # A role for the whole state machine settles a query. A command may also touch another state machine, so
         # only a cluster-wide role lets us skip decoding it.
+        if self._access.role(self._caller) >= role:
+            return None
         machine_denial = self.why_denied(role, Scope(name))
-        if machine_denial is None and (is_query or self.why_denied(role) is None):
+        if machine_denial is None and is_query:
             return None
         if self.why_denied_within(role, name) is not None:
             return machine_denial

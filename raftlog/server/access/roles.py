@@ -50,6 +50,8 @@ class Rights(msgspec.Struct, frozen=True):
 
     def role(self, scope: Scope = CLUSTER) -> AccessRole:
         """Return the highest role that covers the whole of `scope`."""
+        if scope is CLUSTER:
+            return self.roles.get(CLUSTER, AccessRole.NONE)
         enclosing = [CLUSTER, Scope(scope.machine), scope]
         if scope.part.endswith(ANY_SUFFIX):
             enclosing += [

@@ -3,12 +3,13 @@
 import ipaddress
 import re
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from urllib.parse import urlsplit
 
 from aiohttp import web
 
 from raftlog.server.access import Access, AccessRole, Caller, Permit, identify_caller, names_in
-from raftlog.server.http.routing import HttpRefused
+from raftlog.server.http.routing import CALLER_ROLE, PERMIT, HttpRefused
 
 _READING = frozenset(("GET", "HEAD"))
 _KUBERNETES_NAME = re.compile(
@@ -49,15 +50,20 @@ class HttpGuard:
     def check(
         self, request: web.Request, role: AccessRole, *, takes_limited_roles: bool = False
     ) -> AccessRole:
-        """Authorize a request, and return the caller's cluster-wide role.
+        """Authorize a request, and return the caller's cluster-wide role, which also becomes the `CALLER_ROLE`.
 
-        With `takes_limited_roles`, having `role` for any part of the cluster is enough.
+        With `takes_limited_roles`, having `role` for any part of the cluster is enough. The request then gets a
+        `PERMIT`.
 
         Raises:
             HttpRefused: the caller lacks the role, the host name is unknown, or another site's page sent the
                 request.
         """
+        caller = _caller_of(request)
+        if takes_limited_roles:
+            request[PERMIT] = Permit(self._access, caller)
         if role is AccessRole.NONE:
+            request[CALLER_ROLE] = role
             return role
         try:
             is_known_host = self._access.restricted or self._is_own(request.host)
@@ -73,24 +79,28 @@ class HttpGuard:
             )
         if is_cross_site:
             raise HttpRefused(403, "a page of another site sent this request")
-        caller = caller_of(request)
         rights = self._access.rights(caller)
-        why_denied = self._access.why_denied_within if takes_limited_roles else self._access.why_denied
-        if (refusal := why_denied(caller, role)) is not None:
-            raise HttpRefused(403 if rights.roles else 401, refusal)
-        return rights.role()
-
-    def permit(self, request: web.Request) -> Permit:
-        """Return the permit that authorizes the state machine calls of the request's sender."""
-        return Permit(self._access, caller_of(request))
+        granted = request[CALLER_ROLE] = rights.role()
+        if granted < role:
+            why_denied = self._access.why_denied_within if takes_limited_roles else self._access.why_denied
+            if (refusal := why_denied(caller, role)) is not None:
+                raise HttpRefused(403 if rights.roles else 401, refusal)
+        return granted
 
     def _is_own(self, host: str) -> bool:
-        name = (urlsplit(f"//{host}").hostname or "").removesuffix(".")
-        try:
-            ipaddress.ip_address(name)
-        except ValueError:
-            return bool(self._own_names.fullmatch(name)) or self._is_certified(name)
-        return True
+        name = _name_in(host)
+        return name is None or bool(self._own_names.fullmatch(name)) or self._is_certified(name)
+
+
+@lru_cache(maxsize=64)
+def _name_in(host: str) -> str | None:
+    """Return the name in a Host header, or None if the header has an IP address. Raises ValueError."""
+    name = (urlsplit(f"//{host}").hostname or "").removesuffix(".")
+    try:
+        ipaddress.ip_address(name)
+    except ValueError:
+        return name
+    return None
 
 
 def _name_patterns(name: str) -> Iterator[str]:
@@ -116,7 +126,9 @@ def _same_origin(request: web.Request) -> bool:
     return origin is None or urlsplit(origin).netloc.lower() == request.host.lower()
 
 
-def caller_of(request: web.Request) -> Caller:
+def _caller_of(request: web.Request) -> Caller:
     """Identify an HTTP caller by its connection's certificate and the request's token."""
     certificate = request.transport.get_extra_info("peercert") if request.transport else None
-    return identify_caller(names_in(certificate or {}), request.headers.get("Authorization", ""))
+    return identify_caller(
+        names_in(certificate) if certificate else (), request.headers.get("Authorization", "")
+    )

@@ -3,7 +3,6 @@
 Every route that calls a state machine uses this module, so they all behave alike.
 """
 
-import asyncio
 import inspect
 import re
 from collections.abc import Awaitable, Sequence
@@ -14,20 +13,18 @@ import msgspec
 from aiohttp import web
 
 from raftlog.client.client import reflected_for
-from raftlog.client.methods import probe_encoded, run_encoded
-from raftlog.core.ids import GroupId
-from raftlog.machine.as_json.json_calls import error_fields
+from raftlog.client.methods import run_encoded
+from raftlog.core.ids import GroupId, Index
+from raftlog.machine.as_json.json_calls import error_fields, result_form
 from raftlog.machine.as_json.json_form import Form
 from raftlog.machine.builtin.idempotency import key_alias
 from raftlog.machine.call_errors import CallError
 from raftlog.machine.calls import decode_result, is_query
 from raftlog.machine.errors import MachineError
 from raftlog.machine.method import Call, Method
-from raftlog.machine.result import Kind, Result, refusal
+from raftlog.machine.result import Kind, Result
 from raftlog.machine.routing.sharding import NoShardKey
 from raftlog.machine.values.serialization import approximate_size
-from raftlog.server.access import AccessRole
-from raftlog.server.http.access_guard import caller_of
 from raftlog.server.http.routing import PERMIT, PREFIX, HttpRefused, TargetMachine
 from raftlog.server.services.dispatcher import Request, Response
 from raftlog.server.services.failures import (
@@ -51,7 +48,8 @@ IDEMPOTENCY_KEY = "Idempotency-Key"
 MAX_IDEMPOTENCY_KEY = 255
 INDEX_HEADER = "Raftlog-Index"
 ALL_SHARDS = "/v1/all-shards/"
-_CATCH_UP_SECONDS = _DISCONNECT_POLL_SECONDS = 0.25
+_DEFAULT_DEADLINE = 10.0
+_CATCH_UP_SECONDS = 0.25
 _QUOTED = re.compile(r'"((?:[^"\\]|\\["\\])*)"')
 
 
@@ -70,11 +68,15 @@ class CallOptions(NamedTuple):
     ) -> CallOptions:
         """Read a request's options, except for those that are given. Raises `CallFailure` if one is invalid."""
         try:
-            seconds = parse_duration(request.query.get("timeout", "10")) if deadline is None else deadline
-            if not 0 < seconds <= MAX_DEADLINE:
-                raise ValueError(f"timeout is {seconds:g}: give seconds, up to {MAX_DEADLINE:g}")
-            level = level or Level.parse(request.query.get("level", "linearizable"))
-            return cls(seconds, level, _idempotency_key(request))
+            query = request.query
+            if deadline is None:
+                deadline = parse_duration(query["timeout"]) if "timeout" in query else _DEFAULT_DEADLINE
+            if not 0 < deadline <= MAX_DEADLINE:
+                raise ValueError(f"timeout is {deadline:g}: give seconds, up to {MAX_DEADLINE:g}")
+            level = level or (Level.parse(query["level"]) if "level" in query else Level.LINEARIZABLE)
+            return cls(
+                deadline, level, _idempotency_key(request) if IDEMPOTENCY_KEY in request.headers else ""
+            )
         except ValueError as error:
             raise CallFailure(FailureKind.INVALID, str(error)) from None
 
@@ -110,6 +112,17 @@ async def dispatch(
         MachineError: the state machine raised this declared error.
         One of the `CALL_FAILURES`: the call has no result for any other reason.
     """
+    return value_of(method, await encoded_result(request, machine, options, method, arguments))
+
+
+async def encoded_result(
+    request: web.Request,
+    machine: TargetMachine,
+    options: CallOptions,
+    method: Method[..., ..., Any],
+    arguments: Sequence[object],
+) -> Result:
+    """Run a call like `dispatch`, but do not decode its result. Raises one of the `CALL_FAILURES` if it is rejected."""
     call = request_of(request, machine, options, method, arguments)
     execute = partial(_run_in_session, request, machine, options, method.call)
     keys = request.setdefault(_COMMAND_KEYS, _CommandKeys()) if call.key and call.level is None else None
@@ -121,7 +134,7 @@ async def dispatch(
     finally:
         if keys is not None and (result is None or result.kind in (Kind.FAILED, Kind.UNKNOWN)):
             keys.unfinished[call.body] = call.key
-    return value_of(method, result)
+    return result
 
 
 async def dispatch_to_all_shards(
@@ -188,11 +201,6 @@ def reject_preconditions(request: web.Request) -> None:
             raise HttpRefused(400, reason, fields={"path": header})
 
 
-def role_for(method: Method[..., ..., Any]) -> AccessRole:
-    """Return the role that a method requires."""
-    return AccessRole.READ if is_query(method) else AccessRole.WRITE
-
-
 def declared_error(error: MachineError, machine: TargetMachine) -> HttpRefused:
     """Return the response for a declared error: status 409, with the class name as its type."""
     name = type(error).__name__
@@ -207,25 +215,30 @@ def declared_error(error: MachineError, machine: TargetMachine) -> HttpRefused:
     return HttpRefused(409, message, type=name, fields=fields, headers={INDEX_HEADER: str(machine.reflected)})
 
 
-async def form_response(machine: TargetMachine, form: Form, value: object, *, wrap: str = "") -> web.Response:
-    """Return a response with a call's result in the JSON form; with `wrap`, as an object with that one field."""
-    headers = {INDEX_HEADER: str(machine.reflected)}
-    return web.Response(
-        body=await encode_form(form, value, wrap), content_type="application/json", headers=headers
+def indexed_response(body: bytes, index: Index) -> web.Response:
+    """Return a response with a JSON body that reflects the log up to `index`."""
+    return web.Response(body=body, content_type="application/json", headers={INDEX_HEADER: str(index)})
+
+
+async def form_response(machine: TargetMachine, form: Form, value: object) -> web.Response:
+    """Return a response with a value in the JSON form. Raises `CallFailure` if the value does not match the form."""
+    index = machine.reflected
+    body = await thread_if_large(approximate_size(value), partial(_encode_form, form, value))
+    return indexed_response(body + b"\n", index)
+
+
+def result_json(method: Method[..., ..., Any], result: Result) -> Awaitable[bytes]:
+    """Convert an encoded result to its JSON form. Raises like `value_of` and `form_response`."""
+    return thread_if_large(
+        len(result.body), lambda: _encode_form(result_form(method), value_of(method, result))
     )
 
 
-async def encode_form(form: Form, value: object, wrap: str = "") -> bytes:
-    """Return the body of a `form_response`. Raises `CallFailure` if the value does not match the form."""
-
-    def encode() -> bytes:
-        data = form.write(value)
-        return msgspec.json.encode({wrap: data} if wrap else data) + b"\n"
-
+def _encode_form(form: Form, value: object) -> bytes:
     with user_code(
         FailureKind.FAULT, "the call ran, but its result does not match its annotation", "unknown"
     ):
-        return await thread_if_large(approximate_size(value), encode)
+        return msgspec.json.encode(form.write(value))
 
 
 def request_of(
@@ -261,22 +274,25 @@ async def _run_in_session(
 ) -> Response:
     """Run a call through the node's own client, which retries in its session until the deadline."""
     name = stable_name_of(machine.dispatcher.node, group) or machine.name
-    client, level = machine.client.machine(name), call.level
-    reflected = partial(reflected_for, client, method, call.body)
-    if level == Level.OWN_WRITES and machine.is_placed:
-        if (earlier := reflected_for(machine.local_client.machine(name), method, call.body)) > reflected():
+    client, level = machine.shared_client, call.level
+    reflected = partial(reflected_for, client, name, method, call.body)
+    if machine.is_placed and level == Level.OWN_WRITES:
+        if (earlier := reflected_for(machine.local_client, name, method, call.body)) > reflected():
             level = Level.at_least(earlier)
-
-    async def run(deadline: float, level: Level | None) -> Result:
+    key = alias = None
+    if call.key:
         # All requests share the client, so a key includes its caller. The alias is what other entrances call that key.
-        key = f"{caller_of(request).owner:x} {call.key}" if call.key else None
-        alias = key_alias(call.key, request[PERMIT].sender) if call.key else None
-        calls = client.options(deadline=deadline, level=level, idempotency_key=key)
-        running = (probe_encoded if call.is_probe else run_encoded)(calls, method, call.body, key_alias=alias)
-        return await (running if level is None else _while_connected(request, running))
+        permit = request[PERMIT]
+        key, alias = f"{permit.caller.owner:x} {call.key}", key_alias(call.key, permit.sender)
 
-    index = (level.bound or 0) if level is not None and level.promise is LevelKind.AT_LEAST else 0
-    if index <= reflected():
+    def run(deadline: float, level: Level | None) -> Awaitable[Result]:
+        running = run_encoded(
+            client, name, method, call.body, deadline, level, key=key, key_alias=alias, is_probe=call.is_probe
+        )
+        return running if level is None else machine.waiting_queries.run(request, running)
+
+    index = level.bound if level is not None and level.promise is LevelKind.AT_LEAST else None
+    if not index or index <= reflected():
         return Response(await run(options.deadline, level), reflected())
     # This node may not have reached the index yet, or no node has.
     patience = min(_CATCH_UP_SECONDS, options.deadline / 2)
@@ -289,32 +305,8 @@ async def _run_in_session(
     return Response(result, reflected())
 
 
-async def _while_connected(request: web.Request, query: Awaitable[Result]) -> Result:
-    """Await a query, and cancel it if the request's sender disconnects. aiohttp could only cancel commands too."""
-    loop = asyncio.get_running_loop()
-    try:
-        async with asyncio.timeout(None) as scope:
-            timers = list[asyncio.TimerHandle]()
-            timers.append(loop.call_later(_DISCONNECT_POLL_SECONDS, _poll_connection, request, scope, timers))
-            try:
-                return await query
-            finally:
-                timers.pop().cancel()
-    except TimeoutError:
-        return refusal(Kind.FAILED, "the client has disconnected")
-
-
-def _poll_connection(request: web.Request, scope: asyncio.Timeout, timers: list[asyncio.TimerHandle]) -> None:
-    loop = asyncio.get_running_loop()
-    if request.transport is None:
-        scope.reschedule(loop.time())
-    else:
-        timers[0] = loop.call_later(_DISCONNECT_POLL_SECONDS, _poll_connection, request, scope, timers)
-
-
 def _idempotency_key(request: web.Request) -> str:
-    if not (values := request.headers.getall(IDEMPOTENCY_KEY, [])):
-        return ""
+    values = request.headers.getall(IDEMPOTENCY_KEY)
     if len(set(values)) > 1:
         raise ValueError(f"the request has several {IDEMPOTENCY_KEY} headers: send one")
     key = values[0].strip()

@@ -9,7 +9,7 @@ import msgspec
 from aiohttp import web
 
 from raftlog.core.topology import shard_name
-from raftlog.machine.as_json.json_calls import read_arguments, result_form
+from raftlog.machine.as_json.json_calls import read_arguments
 from raftlog.machine.as_json.json_form import BadJson
 from raftlog.machine.calls import is_query
 from raftlog.machine.errors import MachineError
@@ -22,13 +22,11 @@ from raftlog.server.http.call_runner import (
     CallOptions,
     declared_error,
     dispatch_to_all_shards,
-    encode_form,
+    encoded_result,
     failure_of,
-    form_response,
+    indexed_response,
     reject_preconditions,
-    role_for,
-    run_call,
-    value_of,
+    result_json,
 )
 from raftlog.server.http.call_runner import MAX_DEADLINE as MAX_DEADLINE
 from raftlog.server.http.routing import (
@@ -78,10 +76,13 @@ def call_routes(machines: HttpMachines) -> Sequence[Route]:
         if all_shards:
             return await _call_all_shards(request, machine, method, arguments)
         try:
-            value = await run_call(request, machine, method, arguments)
+            result = await encoded_result(request, machine, CallOptions.of(request), method, arguments)
+            body = await result_json(method, result)
         except MachineError as error:
             raise declared_error(error, machine) from None
-        return await form_response(machine, result_form(method), value, wrap="result")
+        except CALL_FAILURES as error:
+            raise HttpRefused.of(failure_of(request, machine, method, error)) from None
+        return indexed_response(b'{"result":%b}\n' % body, machine.shard_index)
 
     route = Route("POST", r"/v1/{name:[\s\S]*}", AccessRole.READ, handle, takes_limited_roles=True)
     of_all_shards = replace(route, path=ALL_SHARDS + "{name}", handler=partial(handle, all_shards=True))
@@ -96,7 +97,7 @@ async def _call_all_shards(
 
     async def render(result: Result) -> msgspec.Raw | HttpRefused:
         try:
-            return msgspec.Raw((await encode_form(result_form(method), value_of(method, result))).rstrip())
+            return msgspec.Raw(await result_json(method, result))
         except MachineError as error:
             return declared_error(error, machine)
         except CALL_FAILURES as error:
@@ -121,7 +122,8 @@ def find_method(request: web.Request, machines: HttpMachines) -> tuple[TargetMac
     """Return a request's state machine and method. Callers without any such role learn nothing of the methods."""
     name = request.match_info["name"]
     machine = machines.find(request, partial(match_method, name), f"the method {name}")
-    raise_if_denied(request[PERMIT].why_denied_within(AccessRole.READ, machine.name))
+    permit = request[PERMIT]
+    raise_if_denied(permit.why_denied_within(AccessRole.READ, machine.name))
     if (method := (methods := methods_of(machine.kind)).get(name)) is None:
         known = ", ".join(dict.fromkeys(method.name for method in methods.values())) or "none"
         problem = f"{machine.kind.name} has no method {name}; it has: {known}"
@@ -130,7 +132,7 @@ def find_method(request: web.Request, machines: HttpMachines) -> tuple[TargetMac
         except CallFailure as failure:
             raise HttpRefused.of(failure) from None
         raise HttpRefused(404, problem)
-    raise_if_denied(request[PERMIT].why_denied_within(role_for(method), machine.name))
     if not is_query(method):
+        raise_if_denied(permit.why_denied_within(AccessRole.WRITE, machine.name))
         reject_preconditions(request)
     return machine, method

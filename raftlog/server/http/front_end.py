@@ -13,6 +13,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mappi
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
+from itertools import chain
 from pkgutil import resolve_name
 from typing import Any, ParamSpec, TypeVar
 
@@ -40,6 +41,7 @@ from raftlog.server.http.call_runner import (
 )
 from raftlog.server.http.events import event_start, is_beyond_log, stream_events
 from raftlog.server.http.port import with_head_and_options
+from raftlog.server.http.route_table import Found, RouteTable
 from raftlog.server.http.routing import (
     CALLER_ROLE,
     OWNS_PARAMETERS,
@@ -221,8 +223,6 @@ class FrontEndRoute:
 _Entry = tuple[AccessRole, FrontEndHandler] | FrontEndRoute
 _Handlers = Mapping[tuple[str, str], _Entry]
 """The required role and the handler for each (method, path)."""
-_Routers = dict[bool, web.UrlDispatcher]
-"""The routers of a class, by whether their routes are `FrontEndRoute`s."""
 
 
 class FrontEndRoutes:
@@ -252,60 +252,57 @@ class FrontEndRoutes:
         self._members = members
         self._log = log
         self._handlers = {kind: _load(kind) for kind in configured}
-        self._routers: dict[type[StateMachine], _Routers] = {}
-        self._routes: dict[web.AbstractRoute, Route] = {}
-        self._built_in = web.UrlDispatcher()
-        self._add(self._built_in, built_in)
+        self._tables: dict[type[StateMachine], list[RouteTable]] = {}
+        """The routes of each class: first those of its function, and then its `FrontEndRoute`s."""
+        self._built_in = RouteTable(with_head_and_options(built_in))
 
-    async def find(self, request: web.Request) -> Route | None:
-        """Return the route for a request and fill in its `match_info`, or None if no front end has the path.
+    def find(self, request: web.Request) -> Found | None:
+        """Return the route for a request, or None if no front end has the path.
 
         Raises:
             web.HTTPMethodNotAllowed: a front end has the path, but not for this method.
         """
-        kinds = dict.fromkeys((*(machine.kind for machine in self._machines.running), *self._configured))
-        routers = [(kind, router) for kind in kinds for router in self._routers_of(kind).values()]
-        # Different patterns may match one URL, so ask every class. None stands for the built-in routes.
-        hits: dict[type[StateMachine] | None, web.UrlMappingMatchInfo] = {}
-        wrong_methods: list[web.HTTPException] = []
-        for kind, router in (*routers, (None, self._built_in)):
-            match = await router.resolve(request)
-            if match.http_exception is None:
-                hits.setdefault(kind, match)
-            elif not isinstance(match.http_exception, web.HTTPNotFound):
-                wrong_methods.append(match.http_exception)
+        method, path = request.method, request.rel_url.path_safe
+        kinds = dict.fromkeys([*self._machines.kinds, *self._configured])
+        # Different patterns may match one URL, so ask every class.
+        hits: dict[type[StateMachine], Found] = {}
+        for kind in kinds:
+            for table in self._tables_of(kind):
+                if (found := table.find(method, path)) is not None:
+                    hits[kind] = found
+                    break
+        built_in = self._built_in.find(method, path)
         if hits:
-            match = hits[self._choose(request, hits, kinds)]
-            request.match_info.update(match)
-            return self._routes[match.route]
-        if wrong_methods:
-            raise wrong_methods[0]
-        return None
+            return self._choose(request, hits, built_in, kinds)
+        if built_in is None:
+            for table in (*chain.from_iterable(map(self._tables_of, kinds)), self._built_in):
+                if allowed := table.methods_at(path):
+                    raise web.HTTPMethodNotAllowed(method, allowed)
+        return built_in
 
     def _choose(
         self,
         request: web.Request,
-        hits: Mapping[type[StateMachine] | None, web.UrlMappingMatchInfo],
+        hits: Mapping[type[StateMachine], Found],
+        built_in: Found | None,
         kinds: Iterable[type[StateMachine]],
-    ) -> type[StateMachine] | None:
-        """Return whose route serves a request. That route rejects an ambiguous request, after authentication."""
-        first = next(iter(hits))
-        if first is None:
-            return None
-        method = hits[None].get("name") if None in hits else None
+    ) -> Found:
+        """Return which route serves a request. That route rejects an ambiguous request, after authentication."""
+        first = next(iter(hits.values()))
+        method = None if built_in is None else built_in.values.get("name")
         claimants = request[_CLAIMANTS] = frozenset(
             kind for kind in kinds if kind in hits or method in methods_of(kind)
         )
-        if len(hits) > 1:
-            name = machine_named_in_path(hits[first])
+        if len(hits) > 1 or built_in is not None:
+            name = machine_named_in_path(first.values)
             with suppress(HttpRefused):
                 kind = self._machines.find(request, claimants.__contains__, name=name).kind
-                return kind if kind in hits else None if None in hits else first
+                return hits.get(kind) or built_in or first
         return first
 
-    def _routers_of(self, kind: type[StateMachine]) -> _Routers:
-        if kind not in self._routers:
-            routers = self._routers[kind] = {}
+    def _tables_of(self, kind: type[StateMachine]) -> list[RouteTable]:
+        if kind not in self._tables:
+            tables = self._tables[kind] = []
             routes: dict[bool, list[Route]] = {}
             try:
                 if kind not in self._handlers:
@@ -316,21 +313,18 @@ class FrontEndRoutes:
                     )
                     routes.setdefault(isinstance(entry, FrontEndRoute), []).extend(with_named_variant(route))
                 for is_typed in sorted(routes):
-                    self._add(routers.setdefault(is_typed, web.UrlDispatcher()), routes[is_typed])
+                    tables.append(RouteTable())
+                    tables[-1].add(with_head_and_options(routes[is_typed]))
             except Exception as error:  # noqa: BLE001 - user code must not crash every node
                 self._log("cannot load an HTTP front end", machine=kind.name, error=describe_error(error))
-        return self._routers[kind]
-
-    def _add(self, router: web.UrlDispatcher, routes: Iterable[Route]) -> None:
-        for route in with_head_and_options(routes):
-            self._routes[router.add_route(route.method, route.path, route.handler)] = route
+        return self._tables[kind]
 
     async def _answer(self, key: tuple[str, str], found: _Entry, request: web.Request) -> web.StreamResponse:
         if isinstance(found, FrontEndRoute) and "machine" in _query_parameters(found):
             request[OWNS_PARAMETERS] = True
-        path, match = _PLACEHOLDER.sub(r"{\1}", key[1]), request[_CLAIMANTS].__contains__
+        path, match = _shown(key[1]), request[_CLAIMANTS].__contains__
         machine = self._machines.find(request, match, f"the route {path}")
-        self._routers_of(machine.kind)
+        self._tables_of(machine.kind)
         if (entry := self._handlers.get(machine.kind, {}).get(key)) is None:
             raise HttpRefused(404, f"the machine {machine.name} has nothing at {path}")
         if isinstance(entry, FrontEndRoute):
@@ -374,6 +368,12 @@ def match_route(route: FrontEndRoute, kind: type[StateMachine]) -> bool:
         return (route.method, route.path) in _load(kind)
     except Exception:  # noqa: BLE001 - user code, whose error `FrontEndRoutes` logs
         return False
+
+
+@cache
+def _shown(path: str) -> str:
+    """Return a route's path for messages."""
+    return _PLACEHOLDER.sub(r"{\1}", path)
 
 
 def _query_parameters(route: FrontEndRoute) -> list[str]:

@@ -10,7 +10,7 @@ import json
 import re
 import socket
 import ssl
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
@@ -25,7 +25,8 @@ from raftlog.server.http.access_guard import HttpGuard
 from raftlog.server.http.error_responses import EVENT_STREAM, HttpConnection, answer_errors, retry_later
 from raftlog.server.http.request_body import MAX_BODY_BYTES as MAX_BODY_BYTES
 from raftlog.server.http.request_body import DecodedBody, receiving_body
-from raftlog.server.http.routing import CALLER_ROLE, PERMIT, Handler, HttpRefused, Route
+from raftlog.server.http.route_table import Found, RouteTable
+from raftlog.server.http.routing import Handler, HttpRefused, Route
 from raftlog.server.runtime.connection_limit import ConnectionLimit
 from raftlog.transport.tls_grpc import HANDSHAKE_SECONDS
 
@@ -63,7 +64,7 @@ class HttpPort:
         on_error: Callable[[BaseException], None],
         tls: ssl.SSLContext | None = None,
         connections: ConnectionLimit | None = None,
-        find_route: Callable[[web.Request], Awaitable[Route | None]] | None = None,
+        find_route: Callable[[web.Request], Found | None] = lambda request: None,
         bound: socket.socket | None = None,
     ) -> None:
         """Build the application. The port is bound by `async with`.
@@ -84,12 +85,12 @@ class HttpPort:
         self._on_error = on_error
         self._tls = tls
         self._find_route = find_route
-        app = web.Application(
-            client_max_size=MAX_BODY_BYTES, middlewares=[self._answer_errors, self._route_dynamically]
-        )
-        app.on_response_prepare.extend([_add_security_headers, end_at_headers])
-        for route in with_head_and_options(routes):
-            app.router.add_route(route.method, route.path, self._guarded(route))
+        self._routes = RouteTable(with_head_and_options(routes))
+        # As a middleware, `answer_errors` also gets the requests that have no path, such as CONNECT.
+        errors = web.middleware(partial(answer_errors, on_error=on_error))
+        app = web.Application(client_max_size=MAX_BODY_BYTES, middlewares=[errors])
+        app.on_response_prepare.append(_before_headers)
+        app.router.add_route("*", r"/{path:[\s\S]*}", self._serve)
         self._runner = web.AppRunner(app, handle_signals=False, shutdown_timeout=_STOP_SECONDS)
         self._connections = connections or ConnectionLimit()
         self._connections.add_port(self._count)
@@ -141,30 +142,20 @@ class HttpPort:
             auto_decompress=False,
         )
 
-    @web.middleware
-    async def _answer_errors(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        return await answer_errors(request, handler, self._on_error)
-
-    @web.middleware
-    async def _route_dynamically(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        is_unknown = request.match_info.http_exception is not None
-        if is_unknown and self._find_route and (route := await self._find_route(request)) is not None:
-            handler = self._guarded(route)
-        return await handler(request)
-
-    def _guarded(self, route: Route) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
-        async def handle(request: web.Request) -> web.StreamResponse:
-            request[CALLER_ROLE] = self._guard.check(
-                request, route.role, takes_limited_roles=route.takes_limited_roles
-            )
-            if route.takes_limited_roles:
-                request[PERMIT] = self._guard.permit(request)
-            if request.content.is_eof():
-                return await route.handler(request)
-            async with receiving_body(request, _IDLE_SECONDS):
-                return await route.handler(request)
-
-        return handle
+    async def _serve(self, request: web.Request) -> web.StreamResponse:
+        """Find a request's route, authorize the request, and run the route's handler."""
+        method, path = request.method, request.rel_url.path_safe
+        if (found := self._routes.find(method, path) or self._find_route(request)) is None:
+            allowed = self._routes.methods_at(path)
+            raise web.HTTPMethodNotAllowed(method, allowed) if allowed else web.HTTPNotFound()
+        route, values = found
+        request.match_info.clear()
+        request.match_info.update(values)
+        self._guard.check(request, route.role, takes_limited_roles=route.takes_limited_roles)
+        if request.content.is_eof():
+            return await route.handler(request)
+        async with receiving_body(request, _IDLE_SECONDS):
+            return await route.handler(request)
 
 
 def _with_decoded_body(
@@ -219,12 +210,16 @@ def _head(handler: Handler) -> Handler:
     return handle
 
 
-async def end_at_headers(request: web.Request, response: web.StreamResponse) -> None:
-    """Abort a streaming handler that is serving a HEAD request. aiohttp calls this before it sends headers.
+async def _before_headers(request: web.Request, response: web.StreamResponse) -> None:
+    """Add the security headers for browsers, and abort a streaming handler that is serving a HEAD request.
 
-    Only a handler that sends its headers itself does so with the cloned request that `_head` has marked.
+    aiohttp calls this before it sends headers. Only a handler that sends its headers itself does so with the cloned
+    request that `_head` has marked.
     """
-    if _FOR_HEAD in request:
+    headers = response.headers
+    for name, value in _HEADERS.items():
+        headers.setdefault(name, value)
+    if request.method == "GET" and _FOR_HEAD in request:
         raise _HeadersReady(response)
 
 
@@ -288,9 +283,3 @@ class SurplusConnection(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         self._others.discard(self)
         self._abort_timer.cancel()
-
-
-async def _add_security_headers(_: web.Request, response: web.StreamResponse) -> None:
-    """Add browser security headers to a response."""
-    for name, value in _HEADERS.items():
-        response.headers.setdefault(name, value)

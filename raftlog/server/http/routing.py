@@ -16,6 +16,7 @@ from raftlog.machine.state_kinds import for_other_threads
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
 from raftlog.server.access import AccessRole, Permit
+from raftlog.server.http.waiting_queries import WaitingQueries
 from raftlog.server.services.dispatcher import Dispatcher
 from raftlog.server.services.failures import Applied, CallFailure, FailureKind, classify
 from raftlog.server.services.routing import (
@@ -149,8 +150,10 @@ def json_response(value: object, status: int = 200) -> web.Response:
 
 def check_query(request: web.Request, names: Collection[str], *, repeatable: Collection[str] = ()) -> None:
     """Raise `HttpRefused` if the URL has an unknown or repeated parameter, or one that is not UTF-8."""
+    if not (text := request.rel_url.raw_query_string):
+        return
     try:
-        unquote(request.rel_url.raw_query_string, errors="strict").encode()
+        unquote(text, errors="strict").encode()
     except UnicodeError:
         raise HttpRefused(
             400, "the URL's parameters are not UTF-8: encode text as UTF-8, then with %"
@@ -169,18 +172,24 @@ class TargetMachine:
 
     running: RunningMachine
     dispatcher: Dispatcher
-    client: Client
-    """A client bound to this state machine, which calls through the local node unless the machine is placed."""
+    shared_client: Client
+    """The client of all requests, which calls through the local node unless the state machine is placed."""
     is_placed: bool
     """Whether calls may go to other nodes, as they also do while this node is a standby."""
     local_client: Client
     """The client that has called the state machine before its first placement, if there was such a time."""
+    waiting_queries: WaitingQueries
     shard_index: Index = 0
     """The index in the shard of the request's last call; 0 if all shards were asked."""
 
     @property
     def name(self) -> str:
         return self.running.name
+
+    @property
+    def client(self) -> Client:
+        """A view of `shared_client` that is bound to this state machine."""
+        return self.shared_client.machine(self.running.name)
 
     @property
     def kind(self) -> type[StateMachine]:
@@ -194,7 +203,11 @@ class TargetMachine:
     @property
     def reflected(self) -> Index:
         """The index that results reflect at most, in the log of the last routed call; 0 if all shards were asked."""
-        return self.shard_index if self.shards else reflected_for(self.client) or self.shard_index
+        return (
+            self.shard_index
+            if self.shards
+            else reflected_for(self.shared_client, self.name) or self.shard_index
+        )
 
     def is_serving(self) -> bool:
         """Return whether the local node is in contact with the state machine's leader; always true if it is placed."""
@@ -213,6 +226,7 @@ class HttpMachines:
         """
         self._dispatcher = dispatcher
         self._client = client
+        self._waiting_queries = WaitingQueries()
 
     def _node(self) -> Node | None:
         return None if (dispatcher := self._dispatcher()) is None else dispatcher.node
@@ -222,6 +236,14 @@ class HttpMachines:
         """The state machines that this node serves, starting with that of group 0."""
         node = self._node()
         return [] if node is None else running_machines(node)
+
+    @property
+    def kinds(self) -> list[type[StateMachine]]:
+        """The classes of the `running` state machines."""
+        if (dispatcher := self._dispatcher()) is None:
+            return []
+        machines = dispatcher.node.machines
+        return [kind for each in machines.directory.by_age if (kind := machines.class_of(each.group))]
 
     def replica(self, name: str) -> StateMachine | None:
         """Return this node's instance of the state machine `name`, or None if it does not run here."""
@@ -254,14 +276,16 @@ class HttpMachines:
             raise HttpRefused.of(classify(error)) from None
         placed = is_forwarded(dispatcher.node, machine.group)
         return TargetMachine(
-            machine, dispatcher, self._client(placed).machine(machine.name), placed, self._client(False)
+            machine, dispatcher, self._client(placed), placed, self._client(False), self._waiting_queries
         )
 
 
 def machine_named_in(request: web.Request) -> str:
     """Return the state machine name in the request's path or `machine` parameter, or "" if there is none."""
-    in_query = "" if OWNS_PARAMETERS in request else request.query.get("machine", "")
-    return machine_named_in_path(request.match_info) or in_query
+    if in_path := machine_named_in_path(request.match_info):
+        return in_path
+    in_query = request.query.get("machine", "")
+    return "" if not in_query or OWNS_PARAMETERS in request else in_query
 
 
 def machine_named_in_path(match_info: Mapping[str, str]) -> str:

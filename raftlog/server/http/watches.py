@@ -10,7 +10,7 @@ from weakref import WeakValueDictionary
 import msgspec
 from aiohttp import web
 
-from raftlog.machine.as_json.json_calls import read_words, result_form
+from raftlog.machine.as_json.json_calls import read_words
 from raftlog.machine.as_json.json_form import BadJson
 from raftlog.machine.calls import is_query
 from raftlog.machine.errors import MachineError
@@ -22,9 +22,9 @@ from raftlog.server.access import AccessRole
 from raftlog.server.http.call_runner import (
     CallOptions,
     declared_error,
-    encode_form,
     failure_of,
     request_of,
+    result_json,
     value_of,
 )
 from raftlog.server.http.calls import find_method
@@ -235,7 +235,7 @@ async def _render(
     request: web.Request, machine: TargetMachine, method: Method[..., ..., Any], result: Result
 ) -> bytes:
     try:
-        return (await encode_form(result_form(method), value_of(method, result), "result")).rstrip()
+        return b'{"result":%b}' % await result_json(method, result)
     except MachineError as error:
         return msgspec.json.encode(declared_error(error, machine).body)
     except CALL_FAILURES as error:

@@ -1,8 +1,8 @@
 """Classifies why a call has no result. Each entrance renders a `CallFailure` in its own protocol."""
 
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from enum import Enum, auto
+from types import TracebackType
 from typing import Literal
 
 from raftlog.machine.call_errors import (
@@ -132,18 +132,35 @@ def partial_failure(failures: Mapping[int, tuple[str, Applied]], shards: int) ->
     return CallFailure(FailureKind.UNKNOWN, reason, "unknown")
 
 
-@contextmanager
-def user_code(
-    kind: FailureKind, context: str, applied: Applied = "no", *, passes: tuple[type[Exception], ...] = ()
-) -> Iterator[None]:
-    """Turn any exception, except those in `passes`, into a `CallFailure` whose message starts with `context`.
+class user_code:  # noqa: N801 - named like `suppress`; `contextmanager` would cost every request far more
+    """Turns any exception, except those in `passes`, into a `CallFailure` whose message starts with `context`.
 
     Use this wherever a request makes the user's classes build or convert values. They may raise anything, which is no
     internal error of the node.
     """
-    try:
-        yield
-    except USER_ERRORS as error:
-        if isinstance(error, (CallFailure, *passes)):
-            raise
-        raise CallFailure(kind, f"{context}: {describe_error(error)}", applied) from None
+
+    __slots__ = ("_applied", "_context", "_kind", "_passes")
+
+    def __init__(
+        self,
+        kind: FailureKind,
+        context: str,
+        applied: Applied = "no",
+        *,
+        passes: tuple[type[Exception], ...] = (),
+    ) -> None:
+        self._kind = kind
+        self._context = context
+        self._applied = applied
+        self._passes = passes
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if isinstance(error, USER_ERRORS) and not isinstance(error, (CallFailure, *self._passes)):
+            raise CallFailure(
+                self._kind, f"{self._context}: {describe_error(error)}", self._applied
+            ) from None
