@@ -1,174 +1,66 @@
-"""`python -m bench`: run the benchmarks and print the results. Exits with code 1 if nothing could be measured."""
+"""`python -m bench`: the benchmark of breadth. Exits with code 1 if a section failed."""
 
 import pathlib
 import sys
-from collections.abc import Iterator, Mapping, Sequence
 
 import click
 import msgspec
 
-from bench import floor, system_run
-from bench.command import ProgressBar, command, directory_option, json_option, print_result, scratch_directory
-from bench.figures import RoundMeasure, rows
-from bench.host import describe_host
-from bench.processes import ChildFailed
-from bench.profiling import profile_tables
-from bench.report import Report, tables
-from bench.systems import DEFAULT_SYSTEMS, DIRECT, PROFILED_SYSTEMS, SYSTEMS, TLS_SYSTEMS, YARDSTICK
-from bench.workload import READS, STANDARD, TRANSACTIONS, Span, Workload
+from bench.breadth.comparison import run_section
+from bench.breadth.meter import Size
+from bench.breadth.results import tables
+from bench.breadth.sections import SECTIONS
+from bench.command import ProgressBar, command, directory_option, print_result, scratch_directory
 
-_SYNCS = 500
-_QUICK_SYNCS = 100
+_HERE = pathlib.Path(__file__).parent.parent
 
 
-class Selection(msgspec.Struct, frozen=True):
-    """The benchmarks to run, and for how long."""
-
-    systems: tuple[str, ...]
-    workloads: tuple[Workload, ...]
-    rounds: int
-    span: Span
-    syncs: int
-    """Number of samples for each operation in `bench.floor`; 0 skips those measurements."""
-    tls: bool = False
-
-
-def measure(choice: Selection, directory: pathlib.Path) -> Report:
-    """Run the chosen benchmarks with their data in `directory`, and return the report."""
-    measures: list[RoundMeasure] = []
-    missing = {
-        name: f"{name} is not measured, because it is not installed: {needs}"
-        for name in choice.systems
-        if (needs := SYSTEMS[name].missing())
-    }
-    steps = len(choice.systems) * len(choice.workloads) * choice.rounds + (8 if choice.syncs else 0)
-    with ProgressBar() as progress:
-        progress.begin("the machine", steps)
-        machine = describe_host(directory)
-        costs: list[floor.Cost] = []
-        for cost in floor.costs(directory, choice.syncs) if choice.syncs else ():
-            costs.append(cost)
-            progress.advance("the floor")
-        for number in range(choice.rounds):
-            for system in choice.systems:
-                if system in missing:
-                    continue
-                try:
-                    home = directory / f"{system}-{number}"
-                    for observed in system_run.measure_system(
-                        system, choice.workloads, choice.span, home, tls=choice.tls
-                    ):
-                        measures.append(RoundMeasure(system, number, observed))
-                        progress.advance(f"round {number + 1}: {system}, {observed.measure.workload}")
-                except ChildFailed as failure:
-                    missing[system] = f"{system} could not be measured: {failure}"
-    return Report(
-        machine=machine,
-        rounds=choice.rounds,
-        seconds=choice.span.seconds,
-        floor=tuple(costs),
-        rows=tuple(rows(measures, YARDSTICK, DIRECT if DIRECT in choice.systems else "raftlog")),
-        missing=tuple(missing.values()),
-    )
-
-
-def run_profiled(choice: Selection, directory: pathlib.Path, profiles: pathlib.Path) -> Iterator[str]:
-    """Run the workloads once with a profiler in every process, and yield the name of each finished step."""
-    profiles.mkdir(parents=True, exist_ok=True)
-    for system in choice.systems:
-        for observed in system_run.measure_system(
-            system, choice.workloads, choice.span, directory / system, profiles, tls=choice.tls
-        ):
-            yield f"{system}, {observed.measure.workload}"
-
-
-@command()
+@command(epilog="\b\n" + "\n".join(f"{name:12}{summary}" for name, summary in SECTIONS.items()))
+@click.argument("sections", nargs=-1, type=click.Choice(list(SECTIONS)), metavar="[SECTION]...")
 @click.option(
-    "--only", multiple=True, metavar="SYSTEM", help=f"One of {', '.join(SYSTEMS)}; may be repeated."
+    "--against",
+    type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=pathlib.Path),
+    metavar="CHECKOUT",
+    help="Also measure this checkout's nodes and client, in alternation.",
 )
 @click.option(
-    "--load", multiple=True, metavar="LOAD", help='One load, such as "64 callers"; may be repeated.'
+    "--scale",
+    type=click.FloatRange(0, min_open=True),
+    default=1.0,
+    show_default=True,
+    help="Multiply the numbers of rows and calls, and the durations.",
 )
-@click.option("--rounds", type=click.IntRange(1), help="Rounds per system (default 5; with --quick, 2).")
-@click.option(
-    "--seconds", type=click.FloatRange(0.2), help="Seconds per measurement (default 3; with --quick, 1)."
-)
-@click.option("--tls", is_flag=True, help="Use mutual TLS between all processes.")
-@click.option("--quick", is_flag=True, help="A short run, too noisy to quote.")
-@click.option(
-    "--floor/--no-floor", "with_floor", default=True, help="Also measure the disk, gRPC and the codec alone."
-)
-@click.option(
-    "--profile",
-    type=click.Path(file_okay=False, path_type=pathlib.Path),
-    help="Run once with every process under cProfile, and write the profiles to this directory.",
-)
+@click.option("--rounds", type=click.IntRange(1), default=3, show_default=True)
 @directory_option
-@json_option
+@click.option(
+    "--json", "wants_json", is_flag=True, help="One line of JSON for each section instead of tables."
+)
 def main(
     *,
-    only: tuple[str, ...],
-    load: tuple[str, ...],
-    rounds: int | None,
-    seconds: float | None,
-    tls: bool,
-    quick: bool,
-    with_floor: bool,
-    profile: pathlib.Path | None,
+    sections: tuple[str, ...],
+    against: pathlib.Path | None,
+    scale: float,
+    rounds: int,
     place: pathlib.Path | None,
     wants_json: bool,
 ) -> None:
-    """Compare raftlog with etcd, PySyncObj and a pipeline without Raft (the yardstick).
+    """Time raftlog's features through each interface, as processor time and as ratios to baselines of the same run.
 
-    Each system runs three nodes on loopback, with real syncs and 128-byte values. The system `direct` is raftlog
-    with direct connections; if it is measured, the ratios are its own.
+    Create a checkout to compare with by `git worktree add --detach ../before COMMIT`. To see the noise, compare this
+    checkout with itself. `python -m bench.peers` compares raftlog with etcd.
     """
-    standard = PROFILED_SYSTEMS[:2] if profile else DEFAULT_SYSTEMS
-    if tls:
-        standard = tuple(name for name in standard if name in TLS_SYSTEMS)
-        if plain := set(only) & set(SYSTEMS) - set(TLS_SYSTEMS):
-            raise click.BadParameter(f"{min(plain)} has no TLS: choose from {', '.join(TLS_SYSTEMS)}")
-    if profile and (strange := set(only) & set(SYSTEMS) - set(PROFILED_SYSTEMS)):
-        raise click.BadParameter(
-            f"{min(strange)} cannot be profiled: choose from {', '.join(PROFILED_SYSTEMS)}"
-        )
-    choice = Selection(
-        systems=_select_by_name(only or standard, {name: name for name in SYSTEMS}, "--only"),
-        workloads=_select_by_name(
-            load, {workload.name: workload for workload in (*STANDARD, *READS, *TRANSACTIONS)}, "--load"
-        ),
-        rounds=rounds or (2 if quick else 5),
-        span=Span(warm=0.5, seconds=seconds or (1.0 if quick else 3.0)),
-        syncs=(_QUICK_SYNCS if quick else _SYNCS) if with_floor else 0,
-        tls=tls,
-    )
-    with scratch_directory(place) as directory:
-        if not profile:
-            report = measure(choice, directory)
-            print_result(report, tables(report), wants_json=wants_json)
-            sys.exit(0 if report.rows else 1)
-        try:
-            _print_profiles(choice, directory, profile)
-        except ChildFailed as failure:
-            raise click.ClickException(str(failure)) from failure
-
-
-def _select_by_name[T](chosen: Sequence[str], known: Mapping[str, T], option: str) -> tuple[T, ...]:
-    strange = sorted(set(chosen) - set(known))
-    if strange:
-        raise click.BadParameter(
-            f"there is no '{strange[0]}': choose from {', '.join(known)}", param_hint=option
-        )
-    return tuple(known[name] for name in known if name in chosen or not chosen)
-
-
-def _print_profiles(choice: Selection, directory: pathlib.Path, profiles: pathlib.Path) -> None:
-    with ProgressBar() as progress:
-        progress.begin("the nodes", len(choice.systems) * len(choice.workloads))
-        for done in run_profiled(choice, directory, profiles):
-            progress.advance(done)
-    end = f"The profiles are in {profiles}: python -m pstats FILE reads them."
-    print_result(None, [*profile_tables(profiles), end], wants_json=False)
+    if against and not (against / "raftlog" / "__main__.py").is_file():
+        raise click.BadParameter(f"{against} is not a raftlog checkout: it has no raftlog/__main__.py")
+    checkouts, has_failed = [_HERE, against] if against else [_HERE], False
+    for section in sections or SECTIONS:
+        with scratch_directory(place) as directory, ProgressBar() as bar:
+            result = run_section(section, checkouts, Size(scale, rounds), directory, bar)
+        if wants_json:
+            click.echo(msgspec.json.encode(result))
+        else:
+            print_result(result, tables(result), wants_json=False)
+        has_failed |= bool(result.failures)
+    sys.exit(has_failed)
 
 
 if __name__ == "__main__":

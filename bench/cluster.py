@@ -13,7 +13,8 @@ from bench.watched import LoopStall, read_gaps
 from raftlog import TlsFiles
 from raftlog.admin import Operator, Refused, StatusReply, Unreachable
 from raftlog.admin.bootstrap import initialise
-from raftlog.client.cluster_file import reserve_addresses
+from raftlog.admin.certificates import Authority
+from raftlog.client.cluster_file import reserve_ports
 
 _POLL_SECONDS = 0.05
 
@@ -51,7 +52,7 @@ class RaftlogNodes(ProcessGroup):
         self._working_directory = working_directory
 
     def start(self) -> None:
-        for number, address in enumerate(reserve_addresses(self._count), 1):
+        for number, address in enumerate(_reserve_addresses(self._count), 1):
             self._start(f"n{number}", address)
         try:
             self.addresses = self._leader_first(asyncio.run(initialise_cluster(tuple(self._nodes), self.tls)))
@@ -88,7 +89,7 @@ class RaftlogNodes(ProcessGroup):
 
     def join(self) -> str:
         """Start a new node that joins the cluster, and return its address."""
-        address = reserve_addresses(1)[0]
+        address = _reserve_addresses(1)[0]
         self._count += 1
         self._start(f"n{self._count}", address, "--join", self.addresses[0])
         self.addresses += (address,)
@@ -105,6 +106,18 @@ class RaftlogNodes(ProcessGroup):
         self._nodes[address] = Child(
             name, command, self._directory / f"{name}.stderr", self._source, self._working_directory
         )
+
+
+def _reserve_addresses(count: int) -> list[str]:
+    """This module also runs with the previous release, which can only reserve ports."""
+    return [f"127.0.0.1:{port}" for port in reserve_ports(count)]
+
+
+def issue_certificates(directory: pathlib.Path) -> TlsFiles:
+    """Create an authority in `directory`, and one certificate that all nodes and clients share."""
+    authority = Authority(directory / "certificates")
+    issued = authority.certify_node("bench", (), days=1)
+    return TlsFiles(authority.cert, issued.cert, issued.key)
 
 
 async def initialise_cluster(addresses: tuple[str, ...], tls: TlsFiles | None = None) -> str:

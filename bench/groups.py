@@ -22,8 +22,7 @@ from bench.command import (
     scratch_directory,
     table,
 )
-from bench.interleaving import processor_micros
-from bench.processes import peak_memory
+from bench.processes import peak_memory, processor_micros
 from raftlog import Client
 from raftlog.admin import Operator, StatusReply
 from raftlog.core.leadership.transfer import FIT_TIMEOUTS

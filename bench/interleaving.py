@@ -4,13 +4,13 @@ A shared host's speed can change by half within minutes. Such noise slows adjace
 stable.
 """
 
-import time
 from collections.abc import Collection, Sequence
 from random import Random
 
 import msgspec
 
 from bench.figures import Range, range_of, relative_speed
+from bench.processes import processor_micros
 from bench.workload import Measurement, Span, Target, Workload, run
 
 
@@ -46,9 +46,3 @@ def speed_ratio(turns: Sequence[Sample], other: Sequence[Sample]) -> Range:
     return range_of(
         relative_speed(sample.measure, base.measure) for sample, base in zip(turns, other, strict=True)
     )
-
-
-def processor_micros(processes: Collection[int]) -> float:
-    """Return the total CPU microseconds of the processes, at nanosecond resolution (`cpu_used` only resolves 10 ms)."""
-    # These are the ids from clock_getcpuclockid(3). Unlike /proc's files per thread, they include ended threads.
-    return sum(time.clock_gettime_ns(~pid << 3 | 2) for pid in processes) / 1e3

@@ -1,5 +1,6 @@
 """`ProcessGroup`: the base class that starts and stops the processes of a measured system."""
 
+import asyncio
 import pathlib
 from typing import Self
 
@@ -38,6 +39,12 @@ class ProcessGroup:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.kill()
+
+    async def __aenter__(self) -> Self:
+        return await asyncio.to_thread(self.__enter__)  # `start` may run an event loop of its own
+
+    async def __aexit__(self, *_: object) -> None:
         self.kill()
 
     @property

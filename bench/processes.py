@@ -8,7 +8,7 @@ import select
 import subprocess
 import sys
 import time
-from collections.abc import Coroutine, Sequence
+from collections.abc import Collection, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Self
@@ -36,6 +36,8 @@ class Child:
         errors: pathlib.Path,
         source: pathlib.Path | None = None,
         working_directory: pathlib.Path | None = None,
+        *,
+        environment: Mapping[str, str] = {},
     ) -> None:
         """Start the process with its standard error in `errors`. If `source` is set, import modules from that
         checkout.
@@ -55,6 +57,7 @@ class Child:
                     **os.environ,
                     "GRPC_VERBOSITY": "ERROR",
                     **({} if source is None else _import_environment(source)),
+                    **environment,
                 },
             )
         self.pid = self._process.pid
@@ -183,6 +186,12 @@ def _wakings(thread: pathlib.Path) -> int:
         return 0
 
 
+def processor_micros(processes: Collection[int]) -> float:
+    """Return the total CPU microseconds of the processes, at nanosecond resolution (`cpu_used` only resolves 10 ms)."""
+    # These are the ids from clock_getcpuclockid(3). Unlike /proc's files per thread, they include ended threads.
+    return sum(time.clock_gettime_ns(~pid << 3 | 2) for pid in processes) / 1e3
+
+
 def children_cpu_seconds(pid: int) -> float:
     """Return the CPU seconds used by a process's terminated children."""
     times = psutil.Process(pid).cpu_times()
@@ -199,9 +208,8 @@ def family_use(pid: int) -> tuple[float, int]:
     """Return the CPU seconds and the resident bytes of a process and its descendants. Ended ones count their time."""
     seconds, resident = 0.0, 0
     for process in _family(pid):
-        with suppress(psutil.NoSuchProcess):
-            times = process.cpu_times()
-            seconds += times.user + times.system + times.children_user + times.children_system
+        with suppress(psutil.NoSuchProcess, OSError):
+            seconds += processor_micros([process.pid]) / 1e6 + children_cpu_seconds(process.pid)
             resident += process.memory_info().rss
     return seconds, resident
 

@@ -1,6 +1,7 @@
 """`RaftlogTarget`: the adapter through which workloads call raftlog's real client."""
 
 from collections.abc import Sequence
+from typing import Self
 
 from raftlog import Client, Level, TlsFiles
 from statemachines.kv import IfVersion, KeyValue, Put
@@ -24,6 +25,13 @@ class RaftlogTarget:
     async def open(self) -> None:
         """Connect and open the session."""
         await self._client.__aenter__()
+
+    async def __aenter__(self) -> Self:
+        await self.open()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
 
     async def put(self, key: str, value: bytes) -> None:
         await self._call(KeyValue.put, key, value)

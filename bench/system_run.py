@@ -3,14 +3,13 @@
 import pathlib
 from collections.abc import Iterator
 
+from bench.cluster import issue_certificates
 from bench.load import Plan
 from bench.observed import Observed, observe
 from bench.process_group import ProcessGroup
 from bench.processes import Child, ChildFailed
 from bench.systems import SYSTEMS
 from bench.workload import Span, Workload
-from raftlog import TlsFiles
-from raftlog.admin.certificates import Authority
 
 
 def measure_system(
@@ -35,9 +34,7 @@ def measure_system(
         raise ChildFailed("its client supports none of these workloads")
     nodes = SYSTEMS[system].start(home, profiles)
     if tls:
-        authority = Authority(home / "certificates")
-        issued = authority.certify_node("bench", (), days=1)
-        nodes.tls = TlsFiles(authority.cert, issued.cert, issued.key)
+        nodes.tls = issue_certificates(home)
     with nodes:
         yield from measure_workloads(system, nodes, workloads, span, home, profiles)
         nodes.stop()

@@ -27,7 +27,7 @@ from bench import (
     watches,
     witnesses,
 )
-from bench.__main__ import main
+from bench.peers.__main__ import main
 from bench.processes import python
 from bench.systems import SYSTEMS
 from bench.workload import READS, STANDARD
