@@ -29,7 +29,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from functools import cache, cached_property, partial
-from itertools import permutations
+from itertools import permutations, repeat
 from typing import Annotated, Any, NamedTuple, get_origin
 
 import msgspec
@@ -76,6 +76,8 @@ MAX_SAFE_INTEGER = 2**53 - 1
 _MIN_INTEGER, _MAX_INTEGER = -(2**63), 2**64 - 1
 _DIGITS = "^-?[0-9]{1,20}$"
 _NON_FINITE = {"NaN": math.nan, "Infinity": math.inf, "-Infinity": -math.inf}
+_NON_FINITE_BYTES = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]")
+"""The start of a MessagePack double whose exponent has all bits set."""
 _BOUNDS = {
     "ge": "minimum",
     "gt": "exclusiveMinimum",
@@ -213,10 +215,10 @@ class Member(NamedTuple):
 
     def read(self, data: Any) -> Any:
         try:
-            return _read_at(self.key, self.form, data)
-        except BadJson:
+            return self.form.read(data)
+        except BadJson as error:
             if not self.takes_raw_input:
-                raise
+                raise error.within(self.key) from None
             return _read_at(self.key, _JsonValue(), data)
 
 
@@ -243,6 +245,7 @@ class RecordForm(Form):
         self.present_keys = {former: member.key for member in members for former in member.former_keys}
         """The key of each renamed member, by its former keys."""
         self._known = {*self.members, *self.present_keys}
+        self._writers = [(key, member.name, member.form.write) for key, member in self.members.items()]
         self._cls = cls
         self._build = build
         self._is_mapping = is_mapping
@@ -281,12 +284,12 @@ class RecordForm(Form):
             raise BadJson(f"not a valid {self.name}: {printable(describe_error(error))}") from None
 
     def write(self, value: Any) -> dict[str, Any]:
-        data: dict[str, Any] = dict(self.tag)
-        for key, member in self.members.items():
-            field = value.get(member.name, msgspec.UNSET) if self._is_mapping else getattr(value, member.name)
-            if field is not msgspec.UNSET:
-                data[key] = None if field is None else member.form.write(field)
-        if self._is_mapping:
+        data: dict[str, Any] = self.tag.copy()
+        is_mapping, unset = self._is_mapping, msgspec.UNSET
+        for key, name, write in self._writers:
+            if (field := value.get(name, unset) if is_mapping else getattr(value, name)) is not unset:
+                data[key] = None if field is None else write(field)
+        if is_mapping:
             data = {key: data[key] for key in value if key in data}
         if self.present_keys:
             data |= {former: data[key] for former, key in self.present_keys.items() if key in data}
@@ -368,8 +371,10 @@ class _Scalar(Form):
         self._schema: Schema = schema
 
     def _read(self, data: Any) -> Any:
-        if type(data) is str:
+        if type(data) is str and not data.isascii():
             _utf8(data)
+        if type(data) is self._annotation:
+            return data
         try:
             return msgspec.convert(data, self._annotation)
         except (ValueError, ArithmeticError) as error:
@@ -592,7 +597,7 @@ class _Array(_Collection):
 
     def _read(self, data: list[Any]) -> Any:
         self._check_length(len(data))
-        return self.classes[0](_read_at(index, self._item, item) for index, item in enumerate(data))
+        return self.classes[0](map(_read_at, range(len(data)), repeat(self._item), data))
 
     def write(self, value: Iterable[Any]) -> list[Any]:
         return list(map(self._item.write, in_order(value) if self._is_set else value))
@@ -858,13 +863,15 @@ class _Models(Form):
         return data
 
     def _dump(self, value: Any) -> Any:
-        dump = partial(self._adapter.dump_python, value, by_alias=True, warnings=False)
+        dump = self._adapter.serializer.to_python
         try:
-            return _JsonValue().write(dump(mode="json"))
+            data = dump(value, mode="json", by_alias=True, warnings=False)
         except UnicodeDecodeError:  # pydantic writes bytes as text
             binary = form_of(bytes).write
-            data = map_deep(dump(), lambda part: binary(part) if isinstance(part, bytes) else part)
-            return _JsonValue().write(adapter_of(Any).dump_python(data, mode="json"))
+            data = dump(value, by_alias=True, warnings=False)
+            data = map_deep(data, lambda part: binary(part) if isinstance(part, bytes) else part)
+            data = adapter_of(Any).dump_python(data, mode="json")
+        return _JsonValue().write(data) if _may_have_non_finite(data) else data
 
     def schema(self, components: Components, *, is_input: bool) -> Schema:
         mode = "validation" if is_input else "serialization"
@@ -921,6 +928,14 @@ class _PydanticDataclass(RecordForm):
 
     def _read(self, data: dict[str, Any]) -> Any:
         return super()._read(_unique_keys([(self._names.get(key, key), item) for key, item in data.items()]))
+
+
+def _may_have_non_finite(data: Any) -> bool:
+    """Return False if plain data has no NaN or infinity. Searching its MessagePack is much faster than a walk."""
+    try:
+        return _NON_FINITE_BYTES.search(msgspec.msgpack.encode(data)) is not None
+    except TypeError, ValueError, OverflowError:
+        return True
 
 
 def as_json(data: Any) -> bytes:
@@ -1046,20 +1061,20 @@ def _record(
         case shapes.TypedDictType():
             return RecordForm(cls.__name__, node.cls, members, dict, is_mapping=True)
         case shapes.DataclassType():
-            return RecordForm(cls.__name__, node.cls, members, partial(_build_dataclass, node))
+            return RecordForm(cls.__name__, node.cls, members, partial(_build_dataclass, cls, node))
         case shapes.StructType(tag_field=str(field), tag=str(tag) | int(tag)):
             return RecordForm(cls.__name__, node.cls, members, lambda fields: cls(**fields), tag=(field, tag))
         case _:
             return RecordForm(cls.__name__, node.cls, members, lambda fields: cls(**fields))
 
 
-def _build_dataclass(node: shapes.DataclassType, fields: dict[str, Any]) -> object:
+def _build_dataclass(cls: type, node: shapes.DataclassType, fields: dict[str, Any]) -> object:
     """Build a dataclass or attrs instance as the nodes do, without its `__init__`."""
     for field in node.fields:
         if field.name not in fields:
             default = field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
             fields[field.name] = msgspec.UNSET if default is msgspec.NODEFAULT else default
-    return build_dataclass(classes_of(node)[0], fields)
+    return build_dataclass(cls, fields)
 
 
 def _precedence(form: Form) -> int:

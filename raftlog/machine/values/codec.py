@@ -323,8 +323,9 @@ class _Zoned(Codec):
         text, _, key = text[:-1].partition("[")
         fixed = self._scalar.decode(encode(text))
         first = fixed.replace(tzinfo=zone_named(key), fold=0)
-        second = first.replace(fold=1)
-        return second if first.utcoffset() != second.utcoffset() == fixed.utcoffset() else first
+        if first.utcoffset() == (offset := fixed.utcoffset()):
+            return first
+        return second if (second := first.replace(fold=1)).utcoffset() == offset else first
 
 
 class _Literal(Codec):

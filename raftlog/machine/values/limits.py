@@ -266,9 +266,11 @@ def _instance_schema(schema: Any, scope: _Scope) -> Any:
         inner = _as_check(wrapper, inner)
     validate = _validator(inner, config)
     defaults = {name: _constant_default(field["schema"]) for name, field in fields.items()}
+    names = [*defaults]
+    optional = [(name, default) for name, default in defaults.items() if default is not msgspec.NODEFAULT]
 
     def check(value: Any) -> None:
-        if not isinstance(value, dict if is_dict else cls):
+        if type(value) is not cls and not isinstance(value, dict if is_dict else cls):
             raise ValueError(f"expected {cls.__name__}")
         values = (
             vars(value)
@@ -277,11 +279,14 @@ def _instance_schema(schema: Any, scope: _Scope) -> Any:
             if is_dict
             else {name: getattr(value, name) for name in defaults}
         )
-        given = {
-            name: values[name]
-            for name, default in defaults.items()
-            if name in values and not is_default(values[name], default)
-        }
+        given = (
+            dict(values)
+            if [*values] == names
+            else {name: values[name] for name in defaults if name in values}
+        )
+        for name, default in optional:
+            if name in given and is_default(given[name], default):
+                del given[name]
         validate(values["root"] if is_root else given)
 
     return _check_schema(check)

@@ -4,7 +4,7 @@ The encoders of arguments, errors and snapshots use this module to reject values
 """
 
 import dataclasses
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property
 from inspect import ismemberdescriptor
 from typing import Any, Final, Self, get_origin
@@ -123,12 +123,16 @@ class ObjectChecker:
             )
         return self._items._loss_in_items(value) if self._items else None
 
-    def _loss_in_items(self, values: Iterable[Any]) -> str | None:
-        return (
-            None
-            if self._plain_types.issuperset(map(type, values))
-            else _first(map(self.find_data_loss, values))
-        )
+    def _loss_in_items(self, values: Collection[Any]) -> str | None:
+        return None if self._are_plain(values) else _first(map(self.find_data_loss, values))
+
+    def _are_plain(self, values: Collection[Any]) -> bool:
+        """Return whether the classes of the values, or of each column of tuples, show that nothing can be lost."""
+        if (kinds := set(map(type, values))) <= self._plain_types:
+            return True
+        if kinds != {tuple} or not self._parts or set(map(len, values)) != {len(self._parts)}:
+            return False
+        return all(part._are_plain([row[at] for row in values]) for at, part in enumerate(self._parts))
 
     def _loss_in_dict(self, value: dict[Any, Any]) -> str | None:
         if self._keys is not None and self._values is not None:

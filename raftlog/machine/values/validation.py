@@ -11,13 +11,14 @@ from contextlib import suppress
 from decimal import Decimal
 from enum import Enum, auto
 from functools import cache, partial
+from itertools import cycle
 from typing import Annotated, Any, TypeAlias, get_args, get_origin
 
 import msgspec
 from msgspec import inspect as shapes
 
 from raftlog.machine.values import models
-from raftlog.machine.values.codec import ARGUMENTS, UnionCodec
+from raftlog.machine.values.codec import ARGUMENTS, Codec, UnionCodec
 from raftlog.machine.values.limits import ChangedValue, input_validator, is_default, output_validator
 from raftlog.machine.values.nodes import (
     OBJECT_TYPES,
@@ -127,11 +128,13 @@ def build_from_input(node: PydanticClass, fields: dict[str, Any]) -> Any:
 
 def run_validator(validate: Step, value: Any, *, skipped_steps: int = 0) -> Any:
     """Call a validator of pydantic, and raise its first error as `InvalidValue`, which omits the input."""
-    from pydantic_core import ValidationError
-
     try:
         return validate(value)
-    except ValidationError as errors:
+    except ValueError as errors:
+        from pydantic_core import ValidationError
+
+        if not isinstance(errors, ValidationError):
+            raise
         first = errors.errors(include_url=False)[0]
     cause = first.get("ctx", {}).get("error")
     is_converted = isinstance(cause, ChangedValue)
@@ -195,7 +198,11 @@ def _visitor(node: shapes.Type) -> _Visit:
         case shapes.Metadata():
             return visits[0]
         case shapes.UnionType():
-            return partial(_in_union, UnionCodec(node, ARGUMENTS), visits)
+            return partial(
+                _in_union,
+                union := UnionCodec(node, ARGUMENTS),
+                [*zip(union.alternatives, visits, strict=True)],
+            )
         case shapes.DictType():
             return partial(_in_dict, visits[0], visits[1])
         case _:
@@ -352,15 +359,14 @@ def _in_object(node: ObjectType, fields: _Fields, mode: _Mode, value: Any) -> An
     return value
 
 
-def _in_union(union: UnionCodec, visits: list[_Visit], mode: _Mode, value: Any) -> Any:
-    pairs = list(zip(union.alternatives, visits, strict=True))
+def _in_union(union: UnionCodec, pairs: list[tuple[Codec, _Visit]], mode: _Mode, value: Any) -> Any:
     candidates = [visit for codec, visit in pairs if isinstance(value, codec.classes)]
     if len(candidates) > 1:  # `list[PositiveInt] | list[str]` must not take -1 as a list of strings
         with suppress(TypeError):
             name = union.choose(value).name
             candidates = [visit for codec, visit in pairs if codec.name == name]
     errors = []
-    for visit in candidates or [visit for visit in visits if visit is not _unchanged]:
+    for visit in candidates or [visit for _, visit in pairs if visit is not _unchanged]:
         try:
             return visit(mode, value)
         except InvalidValue as error:
@@ -372,8 +378,16 @@ def _in_array(visits: list[_Visit], mode: _Mode, value: Any) -> Any:
     # Here and below, the encoder reports a value of the wrong type.
     for cls in (list, tuple, set, frozenset):
         if isinstance(value, cls):
-            return cls(_at(at, visits[at % len(visits)], mode, item) for at, item in enumerate(value))
-    return value
+            break
+    else:
+        return value
+    items: list[Any] = []
+    try:
+        for visit, item in zip(cycle(visits), value):
+            items.append(item if visit is _unchanged else visit(mode, item))
+    except InvalidValue as error:
+        raise error.within(len(items)) from None
+    return cls(items)
 
 
 def _in_dict(visit_key: _Visit, visit_item: _Visit, mode: _Mode, value: Any) -> Any:

@@ -9,6 +9,7 @@ from typing import Any, Literal, TypedDict
 
 import jsonschema
 import msgspec
+import pydantic
 import pytest
 
 from raftlog.machine.as_json.json_form import BadJson, Components, form_of, parse_json
@@ -161,3 +162,17 @@ def test_an_object_keeps_the_order_of_its_keys():
     for annotation in (dict[str, dict[int, int]], Any, TypedDict("Both", {"a": Any, "b": Any})):
         form = form_of(annotation)
         assert msgspec.json.encode(form.write(form.read(parse_json(text)))) == text
+
+
+@pytest.mark.parametrize(
+    ("number", "written"),
+    [(math.nan, "NaN"), (-math.nan, "NaN"), (-math.inf, "-Infinity"), (1.7e308, 1.7e308)],
+)
+@pytest.mark.parametrize("count", [1, 0xCB7FF0, 2**64])
+def test_a_float_that_json_lacks_is_a_string_in_a_model_too(number, written, count):
+    class Reading(pydantic.BaseModel):
+        count: int
+        values: dict[str, list[float]]
+
+    data = form_of(list[Reading]).write([Reading(count=count, values={"a": [0.5, number]})])
+    assert data == [{"count": count, "values": {"a": [0.5, written]}}]

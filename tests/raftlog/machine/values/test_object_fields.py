@@ -218,6 +218,7 @@ REFUSED: list[tuple[Any, Any, str]] = [
     (list[Item], [Item("a"), Gift("tea", "Ann")], "is a Gift"),
     (dict[str, Item], {"a": Gift("tea", "Ann")}, "is a Gift"),
     (dict[str, tuple[int, Item]], {"a": (1, Gift("tea", "Ann"))}, "is a Gift"),
+    (list[tuple[int, Item]], [(1, Item("a")), (2, Gift("tea", "Ann"))], "is a Gift"),
     (Row, Row(Gift("tea", "Ann")), "is a Gift"),
     (Typed, {"item": Item("tea"), "note": 1}, "has the key 'note', which is not declared"),
     (Typed, {"item": Gift("tea", "Ann")}, "is a Gift"),
