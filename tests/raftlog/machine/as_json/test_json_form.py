@@ -165,8 +165,8 @@ def test_an_object_keeps_the_order_of_its_keys():
 
 
 @pytest.mark.parametrize(
-    ("number", "written"),
-    [(math.nan, "NaN"), (-math.nan, "NaN"), (-math.inf, "-Infinity"), (1.7e308, 1.7e308)],
+    "number, written",
+    [(math.nan, "NaN"), (math.inf, "Infinity"), (-math.inf, "-Infinity"), (1.7e308, 1.7e308)],
 )
 @pytest.mark.parametrize("count", [1, 0xCB7FF0, 2**64])
 def test_a_float_that_json_lacks_is_a_string_in_a_model_too(number, written, count):
