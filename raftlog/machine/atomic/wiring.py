@@ -208,7 +208,10 @@ def _as_apply(apply: Callable[..., Result]) -> Callable[..., Result]:
 def _as_query(query: Callable[..., Result]) -> Callable[..., Result]:
     def atomic_query(self: Any, body: bytes) -> Result:
         if (state := idle_state(self)) is not None:
-            return state.query(self, atomic_query, body)
+            return state.query(self, query_store, body)
+        return query_store(self, body)
+
+    def query_store(self: Any, body: bytes) -> Result:
         store: Store = self._raftlog_store
         try:
             result = (

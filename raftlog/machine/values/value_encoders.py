@@ -143,7 +143,8 @@ def _probe_of(node: shapes.Type) -> _Probe | None:
         return _in_datetimes
     probes = [_probe_of(child) for child in children(node)]
     if isinstance(node, shapes.UnionType):
-        return partial(_in_union, node, probes) if any(probes) else None
+        members = list(zip(map(classes_of, node.types), probes, strict=True))
+        return partial(_in_union, members) if any(probes) else None
     selectors = zip(_selectors(node), probes, strict=True)
     parts = [(select, probe) for select, probe in selectors if probe is not None]
     is_array = isinstance(node, shapes.CollectionType | shapes.TupleType)
@@ -154,7 +155,10 @@ def _probe_of(node: shapes.Type) -> _Probe | None:
         if is_array and not _ARRAYS.issuperset(classes := set(map(type, values))):
             if not all(issubclass(cls, list | tuple) for cls in classes):
                 return _Work.COPY
-        return max([probe(list(select(values))) for select, probe in parts], default=_Work.NOTHING)
+        work = _Work.NOTHING
+        for select, probe in parts:
+            work = max(work, probe([*select(values)]))
+        return work
 
     return probe_parts
 
@@ -192,15 +196,15 @@ def _items_named(name: str, dicts: Sequence[Any]) -> Iterable[Any]:
     return (each[name] for each in dicts if name in each)
 
 
-def _in_union(node: shapes.UnionType, probes: Sequence[_Probe | None], values: Sequence[Any]) -> _Work:
+def _in_union(members: Sequence[tuple[tuple[type, ...], _Probe | None]], values: Sequence[Any]) -> _Work:
     by_class: dict[type, list[Any]] = {}
     for value in values:
         if type(value) not in SCALAR_TYPES:
             by_class.setdefault(type(value), []).append(value)
     work = _Work.NOTHING
     for cls, alike in by_class.items():
-        members = zip(node.types, probes, strict=True)
-        if not (fitting := [probe for member, probe in members if issubclass(cls, classes_of(member))]):
+        if not (fitting := [probe for classes, probe in members if issubclass(cls, classes)]):
             return _Work.COPY
-        work = max([work, *(probe(alike) for probe in fitting if probe is not None)])
+        for probe in filter(None, fitting):
+            work = max(work, probe(alike))
     return work
