@@ -9,7 +9,7 @@ import copy
 import inspect
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from functools import cache, wraps
 from typing import Any, ClassVar, Final, get_args, get_origin
 
@@ -616,12 +616,20 @@ def _split_or_empty(body: bytes) -> list[object]:
         return []
 
 
+class _CallName(msgspec.Struct, array_like=True):
+    """The start of an encoded call. Decoding skips the arguments, which may be large."""
+
+    wire_id: str
+
+
+_decode_call_name = msgspec.msgpack.Decoder(_CallName).decode
+
+
 def _wire_id(body: bytes) -> str | None:
-    match _split_or_empty(body):
-        case [str(wire_id), *_]:
-            return wire_id
-        case _:
-            return None
+    try:
+        return _decode_call_name(body).wire_id
+    except ValueError, RecursionError:
+        return None
 
 
 def _explain(machine: str, call_kind: str, table: _DispatchTable, body: bytes, error: ValueError) -> str:
@@ -754,11 +762,19 @@ _LENGTHS = {first + n: 1 << n for first in (0xC4, 0xC7, 0xD9) for n in range(3)}
 """The size of the length field after the MessagePack type byte of a binary, extension, string, array or map."""
 
 
-def is_nested_deeper(data: bytes, max_depth: int) -> bool:
+_decode_items = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+
+
+def is_nested_deeper(data: bytes, max_depth: int, *, splits: int = 4) -> bool:
     """Return whether MessagePack data nests non-empty arrays and maps more than `max_depth` deep.
 
-    The data is scanned without recursion and without decoding. For malformed data the result is arbitrary.
+    msgspec splits up to `splits` levels of arrays, since each level costs a pass over the data. Only the large items
+    are then scanned, without recursion and without decoding. For malformed data the result is arbitrary.
     """
+    if splits and max_depth:
+        with suppress(ValueError, RecursionError):  # the data is no array, or too deep for msgspec
+            large = (bytes(item) for item in _decode_items(data) if len(item) >= max_depth)
+            return any(is_nested_deeper(item, max_depth - 1, splits=splits - 1) for item in large)
     # Fast path: the depth cannot exceed the number of bytes that look like the start of a container.
     if len(data) - len(data.translate(None, _CONTAINERS)) <= max_depth:
         return False

@@ -7,6 +7,7 @@ import dataclasses
 from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property
 from inspect import ismemberdescriptor
+from itertools import chain
 from typing import Any, Final, Self, get_origin
 
 import msgspec
@@ -127,9 +128,11 @@ class ObjectChecker:
         return None if self._are_plain(values) else _first(map(self.find_data_loss, values))
 
     def _are_plain(self, values: Collection[Any]) -> bool:
-        """Return whether the classes of the values, or of each column of tuples, show that nothing can be lost."""
+        """Return whether the classes of the values, or of the items of rows, show that nothing can be lost."""
         if (kinds := set(map(type, values))) <= self._plain_types:
             return True
+        if kinds <= {list, tuple} and self._items is not None and not self._parts:
+            return self._items._are_plain(list(chain.from_iterable(values)))
         if kinds != {tuple} or not self._parts or set(map(len, values)) != {len(self._parts)}:
             return False
         return all(part._are_plain([row[at] for row in values]) for at, part in enumerate(self._parts))

@@ -15,6 +15,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.as_json.json_calls import read_arguments
 from raftlog.machine.as_json.json_form import BadJson
 from raftlog.machine.calls import decode_result
+from raftlog.machine.values.object_fields import ObjectChecker
 from tests.support.logs import Log, sessionless
 
 T = TypeVar("T")
@@ -277,3 +278,12 @@ def test_a_result_that_would_arrive_changed_is_reported() -> None:
     with pytest.raises(CheckFailed, match=r"Shop\.find.* returns an object that changes when it is"):
         check_machine(Shop, [encode_call(Shop.find)], hash_seeds=())
     assert decode_result(Shop.double, Shop().apply(encode_call(Shop.double), Context())) == Doubled(1)
+
+
+@pytest.mark.parametrize("row", [list, tuple])
+def test_an_object_is_found_in_any_row_of_a_list_of_rows(row: type) -> None:
+    checker = ObjectChecker.of(list[list[Item | int]])
+    rows = [row([1, Item("a")]), [], row([2])]
+    assert checker.find_data_loss(rows) is None
+    for at in range(len(rows) + 1):
+        assert "Gift" in checker.find_data_loss([*rows[:at], row([3, Gift("b", "c")]), *rows[at:]])
