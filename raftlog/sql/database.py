@@ -46,9 +46,9 @@ from raftlog.sql.statements import (
     TRANSACTION_PRAGMAS,
     UNCOUNTED_STEPS,
     Cursor,
+    Parameters,
     Recorder,
     Statements,
-    Value,
 )
 from raftlog.sql.text.classifier import SqlStatement
 from raftlog.sql.text.scripts import ScriptStep, SqlScript
@@ -171,7 +171,7 @@ class Database:
 
     # -- statements
 
-    def execute(self, sql: str, parameters: Sequence[Value] | dict[str, Value] = (), /) -> Cursor:
+    def execute(self, sql: str, parameters: Parameters = (), /) -> Cursor:
         """Execute one statement, as `sqlite3.Connection.execute` does.
 
         Example:
@@ -186,7 +186,7 @@ class Database:
             return self._record(sql, lambda: self._statements.execute(sql, parameters))
         return self._statements.execute(sql, parameters)
 
-    def executemany(self, sql: str, parameters: Iterable[Sequence[Value]], /) -> Cursor:
+    def executemany(self, sql: str, parameters: Iterable[Parameters], /) -> Cursor:
         """Execute one statement for each row of parameters. Raises the same errors as `execute`."""
         if self.is_recorded:
             return self._record(sql, lambda: self._statements.execute_many(sql, parameters))

@@ -31,7 +31,15 @@ from raftlog.sql.text.classifier import SqlStatement
 
 T = TypeVar("T")
 
+
+class Adaptable(Protocol):
+    """A value that tells `sqlite3` what to bind in its place."""
+
+    def __conform__(self, protocol: object, /) -> bytes: ...
+
+
 Value = None | int | float | str | bytes
+Parameters = Sequence[Value | Adaptable] | dict[str, Any]
 
 DEFAULT_APPLICATION_ID = 1918987894
 """The `application_id` in the file of a new database. It means "not set", so the pragma returns 0 for it."""
@@ -194,7 +202,7 @@ class Statements:
             self._connection.execute_anew("pragma writable_schema = reset")
             self._schema.forget_types()
 
-    def execute(self, sql: str, parameters: Sequence[Value] | dict[str, Value]) -> Cursor:
+    def execute(self, sql: str, parameters: Parameters) -> Cursor:
         losses = self._foreign_keys.before_statement(sql)
         if self._rules.is_query or not _may_change_schema(sql):
             return self._run_planned(sql, partial(self._execute, sql, parameters, losses))
@@ -205,7 +213,7 @@ class Statements:
             except sqlite3.OperationalError as error:
                 return self._foreign_keys.retry(sql, error, partial(self._execute, sql, parameters, losses))
 
-    def execute_many(self, sql: str, parameters: Iterable[Sequence[Value]]) -> Cursor:
+    def execute_many(self, sql: str, parameters: Iterable[Parameters]) -> Cursor:
         if self._rules.is_query or not _may_change_schema(sql):
             return self._run_planned(sql, partial(self._execute_many, sql, parameters))
         self._schema.note_definition(sql)
@@ -240,9 +248,7 @@ class Statements:
             if (cursor := reference()) is not None:
                 cursor.read_ahead()
 
-    def _execute(
-        self, sql: str, parameters: Sequence[Value] | dict[str, Value], losses: DropLosses | None
-    ) -> Cursor:
+    def _execute(self, sql: str, parameters: Parameters, losses: DropLosses | None) -> Cursor:
         if "default_foreign_keys" in (lower := str.lower(sql)):
             sql = self._foreign_keys.run_default_pragma(sql)
         elif "application_id" in lower and self._reads_application_id(sql):
@@ -274,7 +280,7 @@ class Statements:
             )
         return cursor
 
-    def _execute_many(self, sql: str, parameters: Iterable[Sequence[Value]]) -> Cursor:
+    def _execute_many(self, sql: str, parameters: Iterable[Parameters]) -> Cursor:
         cursor = self._cursor(
             RowByRowCursor
             if self._connection.same_on_all_builds and self._connection.classifier().of(sql).needs_single_rows

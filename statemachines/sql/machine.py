@@ -36,7 +36,7 @@ from statemachines.sql.transactions.transaction_steps import (
     Transaction,
 )
 from statemachines.sql.transactions.write_admission import Commit, decode_call, may_conflict
-from statemachines.sql.values import MOST_BYTES, Value, from_sqlite, quoted, row_bytes, to_sqlite
+from statemachines.sql.values import MOST_BYTES, Value, from_sqlite, quoted, row_bytes
 from statemachines.sql.write_check import is_costly, may_be_costly
 
 _PART_LIFETIME_MICROSECONDS = 3_600_000_000
@@ -162,7 +162,7 @@ class Sql(LinkedTables):
         """Run one statement for each row of parameters, atomically. Return the number of changed rows."""
         self.db.declare_key_mode(self.db.default_key_mode)
         try:
-            return self.db.executemany(sql, map(to_sqlite, rows)).rowcount
+            return self.db.executemany(sql, rows).rowcount
         except (sqlite3.Error, sqlite3.Warning, ValueError, OverflowError) as error:
             raise SqlError(str(error), 0) from error
 
@@ -377,7 +377,9 @@ class Sql(LinkedTables):
         """Apply a command, or reject it as unknown if the cluster's feature level does not have it yet."""
         if context.level < RELEASE_0_2 and self.method_in(command) in self._GATED_COMMANDS:
             return super().apply(b"", context)  # fail exactly as a node of an older release does
-        if not isinstance(commit := decode_call(command), Commit):
+        # Below level 12, a commit's checksum covers its rows as msgspec encodes them, and not as the client did.
+        commit = decode_call(command, with_rows=context.level < GUARDED_ROWS_LEVEL)
+        if not isinstance(commit, Commit):
             return super().apply(command, context)
         if commit.transaction.purpose == "fail" and context.level >= RELEASE_0_4:
             return _commit_error("".join(step.sql for step in commit.steps), statement=0)
@@ -422,12 +424,12 @@ class Sql(LinkedTables):
         return super().query(query)
 
     def _needs_dry_run(self, command: bytes) -> bool:
-        tables = self._database.tables_with_reading_triggers() if self._database else frozenset[str]()
-        if not (super()._needs_dry_run(command) or may_be_costly(command, tables)):
-            return False
-        call = decode_call(command)
+        call = decode_call(command, with_rows=False)
         # The statements of an interactive transaction have had their dry run.
-        return not isinstance(call, Commit) or (may_conflict(call) and not call.is_interactive)
+        if isinstance(call, Commit) and (call.is_interactive or not may_conflict(call)):
+            return False
+        tables = self._database.tables_with_reading_triggers() if self._database else frozenset[str]()
+        return super()._needs_dry_run(command) or may_be_costly(command, tables)
 
     def _why_too_large(self, command: bytes, *, limits_files: bool = False) -> str:
         limits_files |= is_costly(self._scripts_in(command), self.db.tables_with_reading_triggers())
@@ -569,7 +571,7 @@ class Sql(LinkedTables):
                 *leading_statements, sql = list(self.db.statements(sql)) or [""]
                 for leading_sql in leading_statements:
                     self.db.execute(leading_sql).close()
-            with closing(self.db.execute(sql, to_sqlite(statement.parameters))) as cursor:
+            with closing(self.db.execute(sql, statement.parameters)) as cursor:
                 columns = [name for name, *_ in cursor.description or ()]
                 rows = list[list[Value]]()
                 for row in cursor:

@@ -1,4 +1,4 @@
-"""SQL values as they are sent in messages, and their conversion to and from `sqlite3` values."""
+"""SQL values as they are sent in messages, and their conversion from `sqlite3` values."""
 
 from collections.abc import Iterable, Sequence
 from typing import Any
@@ -23,15 +23,12 @@ class Blob(msgspec.Struct, frozen=True):
 
     data: bytes
 
+    def __conform__(self, protocol: object) -> bytes:
+        """Return the value that `sqlite3` binds, so that parameters need no conversion."""
+        return self.data
+
 
 Value = None | int | float | str | Blob
-
-
-def to_sqlite(parameters: Any) -> Any:
-    """Convert a list or dict of parameters to the values that `sqlite3` binds."""
-    if isinstance(parameters, dict):
-        return {name: value.data if isinstance(value, Blob) else value for name, value in parameters.items()}
-    return [value.data if isinstance(value, Blob) else value for value in parameters]
 
 
 def from_sqlite(row: Sequence[Any]) -> list[Value]:

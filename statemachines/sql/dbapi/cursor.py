@@ -198,10 +198,10 @@ def _sql_text(sql: object) -> str:
 
 def _batches(rows: Iterable[Parameters]) -> Iterator[list[Parameters]]:
     """Split rows of parameters into parts that fit into a command. If `rows` raises, the rows before that still run."""
-    part, size = list[Parameters](), 0
+    part, size, encode = list[Parameters](), 0, msgspec.msgpack.Encoder().encode
     try:
         for row in rows:
-            row_size = len(msgspec.msgpack.encode(row))
+            row_size = len(encode(row))
             if part and size + row_size > _MAX_BATCH_BYTES:
                 yield part
                 part, size = [], 0

@@ -1,10 +1,11 @@
 """Converts statement parameters to message values, with the binding rules and adapters of `sqlite3`."""
 
 import sqlite3
-from collections.abc import Iterator, Mapping, Sized
+from collections.abc import Iterable, Iterator, Mapping, Sized
 from contextlib import suppress
 from functools import lru_cache
 from itertools import islice
+from sqlite3 import PrepareProtocol, adapters
 from typing import Any
 
 from raftlog.extend import SqlStatement
@@ -25,12 +26,15 @@ def encode_parameters(sql: str, parameters: Any) -> Parameters:
         OverflowError: an integer has more than 64 bits.
         UnicodeEncodeError: a string contains a lone surrogate.
     """
-    if isinstance(parameters, Mapping):
-        return {name: _encode(value, number) for number, name, value in _named_values(sql, parameters)}
-    if not hasattr(type(parameters), "__getitem__"):
-        raise sqlite3.ProgrammingError("parameters are of unsupported type")
-    values = islice(iter(parameters), len(parameters) if isinstance(parameters, Sized) else None)
-    return [_encode(value, number) for number, value in enumerate(values, 1)]
+    # Lists and tuples skip the checks against abstract classes, which cost more than converting a short row.
+    if type(parameters) is not tuple and type(parameters) is not list:
+        if isinstance(parameters, Mapping):
+            named = _named_values(sql, parameters)
+            return {name: _encode([value], number)[0] for number, name, value in named}
+        if not hasattr(type(parameters), "__getitem__"):
+            raise sqlite3.ProgrammingError("parameters are of unsupported type")
+        parameters = islice(iter(parameters), len(parameters) if isinstance(parameters, Sized) else None)
+    return _encode(parameters, 1)
 
 
 def plain_text(text: str) -> str:
@@ -58,27 +62,41 @@ def _placeholder_names(sql: str) -> tuple[str, ...]:
     return tuple(placeholder[1:] for placeholder in dict.fromkeys(placeholders) if placeholder != "?")
 
 
-def _encode(value: Any, number: int) -> Value:
-    if type(value) not in _PLAIN or (type(value), sqlite3.PrepareProtocol) in sqlite3.adapters:
-        value = sqlite3.adapt(value, sqlite3.PrepareProtocol, value)
-    if value is None:
-        return None
-    # Subclasses are bound by their content, whatever their `__int__`, `__float__` or `__str__` returns.
-    kind = type(value)
-    if issubclass(kind, str):
-        return plain_text(value)
-    if issubclass(kind, int):
-        integer = int.__int__(value)
-        if not _SMALLEST <= integer <= _LARGEST:
+def _encode(values: Iterable[Any], first: int) -> list[Value]:
+    """Convert consecutive parameters, the first of which has the number `first`."""
+    encoded: list[Value] = []
+    for value in values:
+        kind = type(value)
+        if kind not in _PLAIN or (kind, PrepareProtocol) in adapters:
+            value = _as_plain(value, first + len(encoded))
+            kind = type(value)
+        if kind is str:
+            if not value.isascii():
+                value.encode()  # raises for a lone surrogate
+        elif kind is int and not _SMALLEST <= value <= _LARGEST:
             raise OverflowError("Python int too large to convert to SQLite INTEGER")
-        return integer
+        encoded.append(Blob(value) if kind is bytes else value)
+    return encoded
+
+
+def _as_plain(value: Any, number: int) -> Any:
+    """Adapt a value, and return the result as an instance of one of the `_PLAIN` types."""
+    value = sqlite3.adapt(value, PrepareProtocol, value)
+    kind = type(value)
+    if kind in _PLAIN:
+        return value
+    # Subclasses are bound by their content, whatever their `__int__`, `__float__` or `__str__` returns.
+    if issubclass(kind, str):
+        return str.__str__(value)
+    if issubclass(kind, int):
+        return int.__int__(value)
     if issubclass(kind, float):
         return float.__float__(value)
     with suppress(TypeError):
-        return Blob(value if kind is bytes else memoryview(value).tobytes())
+        return memoryview(value).tobytes()
     for base in _PROXIED:
         if isinstance(value, base):  # a lazy proxy that reports the class of its target
-            return _encode(base(value), number)
+            return _as_plain(base(value), number)
     raise sqlite3.ProgrammingError(
         f"Error binding parameter {number}: type {kind.__name__!r} is not supported"
     )

@@ -21,7 +21,7 @@ from statemachines.sql.errors import SqlError
 from statemachines.sql.links.columns import TableColumns
 from statemachines.sql.links.replaced_tables import lost_rows, watch_table
 from statemachines.sql.links.tables import LinkError, LinkMoved, has_links
-from statemachines.sql.values import Value, quoted, to_sqlite
+from statemachines.sql.values import Value, quoted
 
 MAX_WRITES = 1 << 12
 """The maximum number of writes in one `Delivery`."""
@@ -212,7 +212,7 @@ def _try_writes(db: Database, writes: Sequence[Write]) -> str | None:
         with db.part():
             try:
                 for (statement, rule), batch in groupby(writes, attrgetter("statement", "rule")):
-                    rows = [to_sqlite(write.values) for write in batch]
+                    rows = [write.values for write in batch]
                     if db.executemany(statement, rows).rowcount < len(rows) and rule.if_missing:
                         raise SqlError(rule.if_missing, 0)
             except _ERRORS as error:

@@ -54,7 +54,6 @@ from statemachines.sql.transactions.transaction_steps import (
 )
 from statemachines.sql.transactions.write_admission import Commit, WriteAdmission, decode_call, may_conflict
 from statemachines.sql.transactions.write_lock import WriteLock
-from statemachines.sql.values import to_sqlite
 
 T = TypeVar("T")
 
@@ -518,7 +517,7 @@ def _reject_if_write(db: Database, step: Step) -> None:
     A write can look like a slow read, because SQLite loads the schema before it authorizes the statement.
     """
     try:
-        db.execute(f"explain {step.sql}", to_sqlite(step.rows[0] if step.rows else step.parameters))
+        db.execute(f"explain {step.sql}", step.rows[0] if step.rows else step.parameters)
     except NotReplicable:
         raise
     except sqlite3.Error:

@@ -18,7 +18,7 @@ import xxhash
 from raftlog import Database, NotReplicable
 from raftlog.extend import SqlStatement
 from raftlog.past.levels import RELEASE_0_3, RELEASE_0_4
-from statemachines.sql.values import MOST_BYTES, Value, from_sqlite, quoted, row_bytes, to_sqlite
+from statemachines.sql.values import MOST_BYTES, Value, from_sqlite, quoted, row_bytes
 
 GUARDED_ROWS_LEVEL: Final = 12
 """The feature level from which `replace` and drops run no foreign key actions that the program has not asked for."""
@@ -280,9 +280,9 @@ class StepRunner:
 
     def _execute(self, step: Step, statement: SqlStatement, *, pages_any_query: bool) -> StepAnswer:
         if step.rows is not None:
-            cursor = self._db.executemany(step.sql, [to_sqlite(row) for row in step.rows])
+            cursor = self._db.executemany(step.sql, step.rows)
         else:
-            cursor = self._db.execute(step.sql, to_sqlite(step.parameters))
+            cursor = self._db.execute(step.sql, step.parameters)
         with closing(cursor):
             columns = [name for name, *_ in cursor.description] if cursor.description else None
             rows, bytes_left = list[list[Value]](), MOST_BYTES

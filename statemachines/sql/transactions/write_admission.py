@@ -37,8 +37,22 @@ class Commit(msgspec.Struct, array_like=True, tag="transact"):
         return self.steps[-1].digest is not None if self.steps else self.parts > 0
 
     @property
+    def is_level_probe(self) -> bool:
+        return [step.sql for step in self.steps] == [LEVEL_PROBE.sql] and (
+            msgspec.msgpack.encode(self.steps[0]) == msgspec.msgpack.encode(LEVEL_PROBE)
+        )
+
+    @property
     def is_lock_request(self) -> bool:
         return self.transaction.purpose in ("lock", "share")
+
+
+class _StepOutline(Step, frozen=True):
+    rows: msgspec.Raw = msgspec.Raw(msgspec.msgpack.encode(None))  # type: ignore[assignment]
+
+
+class _CommitOutline(Commit, tag="transact"):
+    steps: list[_StepOutline]  # type: ignore[assignment]
 
 
 class _Execute(msgspec.Struct, array_like=True, tag="execute"):
@@ -57,14 +71,19 @@ class _ConfirmSource(_Bookkeeping, tag="confirm_source"):
     pass
 
 
-_Call = Commit | _Execute | _Bookkeeping | _Confirm | _ConfirmSource
+_OtherCall = _Execute | _Bookkeeping | _Confirm | _ConfirmSource
+_Call = Commit | _OtherCall
 _decoder: msgspec.msgpack.Decoder[_Call] = msgspec.msgpack.Decoder(_Call)
+_outline_decoder: msgspec.msgpack.Decoder[_Call] = msgspec.msgpack.Decoder(_CommitOutline | _OtherCall)
 
 
-def decode_call(command: bytes) -> _Call | None:
-    """Decode a command if the write lock has a special rule for it, and otherwise return None."""
+def decode_call(command: bytes, *, with_rows: bool = True) -> _Call | None:
+    """Decode a command if the write lock has a special rule for it, and otherwise return None.
+
+    Without `with_rows`, each `Step.rows` stays a `msgspec.Raw`, which can only be encoded again.
+    """
     try:
-        return _decoder.decode(command)
+        return (_decoder if with_rows else _outline_decoder).decode(command)
     except ValueError, RecursionError:
         return None
 
@@ -72,7 +91,7 @@ def decode_call(command: bytes) -> _Call | None:
 def may_conflict(call: _Call | None) -> bool:
     """Return whether a command may change what a transaction has read."""
     if isinstance(call, Commit):
-        return bool(call.parts or call.steps) and call.steps != [LEVEL_PROBE]
+        return bool(call.parts or call.steps) and not call.is_level_probe
     return bool(call.statements) if isinstance(call, _Execute) else call is None
 
 
@@ -152,7 +171,7 @@ class WriteAdmission:
 
     def _admission_of(self, command: bytes) -> _LockWait | None:
         """Return what a command must wait for. Another thread may be using the lock, so nothing is changed here."""
-        call, holder, max_wait = decode_call(command), self._lock.holder, None
+        call, holder, max_wait = decode_call(command, with_rows=False), self._lock.holder, None
         if isinstance(call, Commit):
             if call.transaction.id == holder:
                 return None

@@ -5,8 +5,10 @@ import sqlite3
 import pytest
 from msgspec.structs import replace
 
-from raftlog import Context, encode_call
-from statemachines.sql import Sql, SqlError
+from raftlog import Context, Kind, encode_call
+from raftlog.machine.calls import decode_result
+from statemachines.sql import Blob, Sql, SqlError, Statement
+from statemachines.sql.transactions.transaction_steps import Step, Transaction
 from tests.statemachines.sql.in_process_client import LocalClient, connect
 
 INCREMENT = "update t set n = n + 1"
@@ -90,3 +92,22 @@ def test_a_commit_after_a_block_with_an_unknown_outcome_reports_no_success(clien
         connection.commit()
     connection.execute("select n from t")
     connection.commit()
+
+
+@pytest.mark.parametrize("rows", [None, [[1], [Blob(b"x")], [None], [1.5], ["é"], {"n": -(1 << 40)}]])
+def test_a_commit_with_rows_is_recognized_after_the_level_has_risen(rows):
+    machine, transaction = Sql(), Transaction(7, 1)
+    machine.apply(encode_call(Sql.execute, [Statement("create table t (n)")]), Context(level=11))
+    step = Step("insert into t values (:n)", {"n": 1}, rows)
+    step = replace(
+        step,
+        digest=decode_result(Sql.step, machine.query(encode_call(Sql.step, transaction, 0, step))).digest,
+    )
+
+    def commit(step, level):
+        return machine.apply(encode_call(Sql.transact, transaction, [step]), Context(level=level)).kind
+
+    assert [commit(step, 11), commit(step, 12)] == [Kind.OK, Kind.OK]
+    assert commit(replace(step, rows=[[2]]), 12) is Kind.ERROR
+    [stored] = machine.select([Statement("select n from t")])
+    assert stored.rows == ([[1]] if rows is None else [*rows[:-1], [rows[-1]["n"]]])

@@ -23,7 +23,7 @@ from statemachines.sql import Sql, Statement, dbapi
 from statemachines.sql.dbapi import transaction
 from statemachines.sql.transactions import transaction_steps
 from statemachines.sql.transactions.write_admission import FAILOVER_SECONDS
-from statemachines.sql.values import to_sqlite
+from statemachines.sql.values import Blob
 from tests.statemachines.sql.differential.history import Difference, History
 from tests.statemachines.sql.differential.program import Conditions, Program
 from tests.statemachines.sql.differential.reference import check
@@ -149,7 +149,10 @@ async def _change_leader(world: SimulatedCluster, history: History, random: Rand
 
 def _contents(host: Host) -> list[str]:
     result = machine_of(host).query(encode_call(Sql.select, [Statement(sql) for sql in CONTENTS]))
-    return [repr([tuple(to_sqlite(row)) for row in each.rows]) for each in decode_result(Sql.select, result)]
+    return [
+        repr([tuple(value.data if isinstance(value, Blob) else value for value in row) for row in each.rows])
+        for each in decode_result(Sql.select, result)
+    ]
 
 
 @contextmanager
