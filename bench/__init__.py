@@ -1,12 +1,10 @@
-"""Benchmarks that compare raftlog with etcd, PySyncObj and two baselines.
+"""The benchmarks.
 
-The baselines are the *yardstick*, a replication pipeline without Raft, and the *floor*, the cost of single disk,
-gRPC and codec operations.
-
-- `python -m bench` runs the same workloads (`workload`) on every system in `systems`. `system_run` starts a
-  system's nodes and the load generator process (`load`). `figures` aggregates the results and `report` prints them.
-- Modules whose docstring says `python -m bench.NAME` are separate commands, such as `bench.failover`.
-- `cluster`, `command`, `processes`, `interleaving` and `writers` hold the code that these commands share.
+- `python -m bench` times every feature through every interface (`breadth`), also beside another checkout.
+- `python -m bench.peers` compares rates and latencies with etcd, PySyncObj and a pipeline without Raft.
+- Modules whose docstring says `python -m bench.NAME` are separate commands, such as `bench.failover` and those in
+  `scale` and `campaigns`.
+- `harness` has the code that these commands share.
 
 Benchmarks are not tests: a slow result still exits with code 0.
 """

@@ -10,7 +10,7 @@ from bench.breadth.comparison import run_section
 from bench.breadth.meter import Size
 from bench.breadth.results import tables
 from bench.breadth.sections import SECTIONS
-from bench.command import ProgressBar, command, directory_option, print_result, scratch_directory
+from bench.harness.command import ProgressBar, command, directory_option, print_result, scratch_directory
 
 _HERE = pathlib.Path(__file__).parent.parent
 

@@ -15,8 +15,8 @@ import click
 import msgspec
 import uvloop
 
-from bench.cluster import RaftlogNodes, wait_for_status
-from bench.command import (
+from bench.harness.cluster import RaftlogNodes, wait_for_status
+from bench.harness.command import (
     ProgressBar,
     command,
     directory_option,
@@ -25,9 +25,9 @@ from bench.command import (
     scratch_directory,
     table,
 )
-from bench.figures import Range, range_of
-from bench.processes import ChildFailed
-from bench.writers import Writers
+from bench.harness.processes import ChildFailed
+from bench.harness.ranges import Range, range_of
+from bench.harness.writers import Writers
 from raftlog import Client
 from raftlog.admin import Operator, StatusReply, Unreachable
 from raftlog.admin.local_cluster import restart_rank

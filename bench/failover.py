@@ -14,12 +14,19 @@ from random import Random
 import click
 import msgspec
 
-from bench.cluster import RaftlogNodes
-from bench.command import as_json, command, direct_option, directory_option, json_option, scratch_directory
-from bench.etcd import EtcdNodes
-from bench.processes import START_SECONDS
-from bench.workload import KEYS, VALUE, percentile
-from bench.writers import Writers
+from bench.harness.cluster import RaftlogNodes
+from bench.harness.command import (
+    as_json,
+    command,
+    direct_option,
+    directory_option,
+    json_option,
+    scratch_directory,
+)
+from bench.harness.processes import START_SECONDS
+from bench.harness.workload import KEYS, VALUE, percentile
+from bench.harness.writers import Writers
+from bench.peers.etcd import EtcdNodes
 from raftlog.admin import Operator, Refused, StatusReply
 from raftlog.client import Client
 from raftlog.core.ids import META_GROUP

@@ -14,8 +14,9 @@ import msgspec
 import psutil
 import uvloop
 
-from bench.cluster import wait_for_status
-from bench.command import (
+from bench.deployments import HERE, PATIENCE, is_ready
+from bench.harness.cluster import wait_for_status
+from bench.harness.command import (
     ProgressBar,
     command,
     directory_option,
@@ -24,10 +25,9 @@ from bench.command import (
     scratch_directory,
     table,
 )
-from bench.deployments import HERE, PATIENCE, is_ready
-from bench.processes import family_use
-from bench.tables import Store
-from bench.writers import Writers
+from bench.harness.processes import family_use
+from bench.harness.writers import Writers
+from bench.table_store import Store
 from raftlog import Client
 from raftlog.admin import Operator
 from raftlog.admin.members import Members
@@ -51,6 +51,7 @@ STEPS: Final = (
     "busy",
     "field",
     "rename",
+    "index",
     "wipe",
     "split",
 )
@@ -124,6 +125,12 @@ class Cluster(Store):
         }
         self.note = plain
         return figures | {"longest wait in going back from that rename, s": await self._deploy()}
+
+    async def index(self) -> dict[str, float]:
+        self.indexes = '    by_owner = raftlog.Index[str, str, Row]("rows", "owner")'
+        figures = {"longest wait in a deployment that adds an index, s": await self._deploy()}
+        self.indexes = ""
+        return figures | {"longest wait in a deployment that removes that index, s": await self._deploy()}
 
     async def disk(self) -> dict[str, float]:
         files = {status.st_ino: status.st_blocks * 512 for status in map(os.stat, self._files("n1"))}
@@ -280,6 +287,8 @@ def main(
     checkouts, steps = [HERE, *filter(None, [against])], [step for step in STEPS if step in (only or STEPS)]
     if against and not only:  # the other checkout may lack `RenamedFrom`
         steps.remove("rename")
+    if (against or is_dict) and not only:  # the other checkout may lack `Index`, and a dict has none
+        steps.remove("index")
     with ProgressBar() as bar, ExitStack() as stack:
         clusters = [
             Cluster(

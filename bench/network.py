@@ -16,8 +16,8 @@ from contextlib import suppress
 
 import click
 
-from bench.command import command
-from bench.processes import python
+from bench.harness.command import command
+from bench.harness.processes import python
 from jepsen_like.real.network.namespace import NoNamespaces, check_namespace_support, open_tun
 from raftlog.util.units import parse_duration
 

@@ -11,9 +11,8 @@ from functools import partial
 import click
 import msgspec
 
-from bench import etcd
-from bench.cluster import RaftlogNodes
-from bench.command import (
+from bench.harness.cluster import RaftlogNodes
+from bench.harness.command import (
     ProgressBar,
     command,
     directory_option,
@@ -22,10 +21,11 @@ from bench.command import (
     scratch_directory,
     table,
 )
-from bench.processes import START_SECONDS, ChildFailed, run_tuned
-from bench.raftlog_target import RaftlogTarget
-from bench.system_run import measure_workloads
-from bench.workload import Callers, FixedRate, Measurement, Span, Workload, run
+from bench.harness.processes import START_SECONDS, ChildFailed, run_tuned
+from bench.harness.raftlog_target import RaftlogTarget
+from bench.harness.workload import Callers, FixedRate, Measurement, Span, Workload, run
+from bench.peers import etcd
+from bench.peers.system_run import measure_workloads
 from raftlog.admin import Operator
 from raftlog.admin.machines import add_machine
 from raftlog.admin.members import Members

@@ -11,8 +11,8 @@ from random import Random
 import click
 import msgspec
 
-from bench.cluster import RaftlogNodes
-from bench.command import (
+from bench.harness.cluster import RaftlogNodes
+from bench.harness.command import (
     ProgressBar,
     command,
     directory_option,
@@ -21,7 +21,7 @@ from bench.command import (
     scratch_directory,
     table,
 )
-from bench.processes import START_SECONDS, ChildFailed, peak_memory, python
+from bench.harness.processes import START_SECONDS, ChildFailed, peak_memory, python
 from bench.visits import Visited, Visits
 from jepsen_like.check import History, Register, Verdict, check_linearizable
 from raftlog import NOW, CallError, Client

@@ -13,9 +13,9 @@ from contextlib import closing
 
 import click
 
-from bench.cluster import RaftlogNodes, has_applied, wait_for_status
-from bench.processes import peak_memory, python
-from bench.writers import Writers
+from bench.harness.cluster import RaftlogNodes, has_applied, wait_for_status
+from bench.harness.processes import peak_memory, python
+from bench.harness.writers import Writers
 from raftlog import Client, Level
 from raftlog.admin import Operator
 from raftlog.admin.snapshots import take_snapshot

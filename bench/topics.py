@@ -1,6 +1,6 @@
 """Measures the throughput, latency and compaction of topics through a Kafka client.
 
-    python -m bench.topics [--against CHECKOUT]
+    python -m bench.topics
 
 Three nodes, one producer and one consumer (confluent-kafka) run on this host.
 """
@@ -10,17 +10,14 @@ import statistics
 import tempfile
 import time
 from collections.abc import AsyncIterator, Sequence
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TypeAlias
 
-import click
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic  # type: ignore[attr-defined] # it is there, and documented
 
-from bench.cluster import RaftlogNodes
-from bench.command import ProgressBar, command, scratch_directory
-from bench.topic_transactions import commit
+from bench.harness.command import command
 from raftlog import Client
 from raftlog.admin.local_cluster import LocalCluster
 from raftlog.client.cluster_file import reserve_ports
@@ -32,64 +29,14 @@ SINGLE_MESSAGES = 500
 KEYS, SEGMENT = 10_000, 8 << 20
 BROKER_FLAGS = ("--machine=topics", "--front-end=127.0.0.1:0")
 _SECONDS = 120
-_ROUNDS, _PAIRED_ROUNDS = 5, 20
+_ROUNDS = 5
 Settings: TypeAlias = dict[str, str | int | float | bool]
 
 
 @command()
-@click.option(
-    "--against",
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="Compare with the nodes of this checkout, in alternating rounds.",
-)
-def main(against: Path | None) -> None:
+def main() -> None:
     """Measure topics that are not spread."""
-    if against is None:
-        asyncio.run(measure_all())
-    else:
-        compare_with(against.resolve())
-
-
-def compare_with(checkout: Path) -> None:
-    """Print this code's speed under each load as a multiple of a checkout's."""
-    ratios: dict[str, list[float]] = {}
-    with ExitStack() as stack, ProgressBar() as bar:
-        clusters = []
-        for source in (None, checkout):
-            directory = stack.enter_context(scratch_directory())
-            nodes = stack.enter_context(RaftlogNodes(directory, flags=BROKER_FLAGS, source=source))
-            clusters.append(asyncio.run(brokers_of(nodes.addresses)))
-        bar.begin("comparing", total=_PAIRED_ROUNDS)
-        for number in range(_PAIRED_ROUNDS):
-            order = 1 if number % 2 else -1
-            own, other = [_time_loads(addresses) for addresses in clusters[::order]][::order]
-            for load, duration in own.items():
-                ratios.setdefault(load, []).append(other[load] / duration)
-            bar.advance("comparing")
-    for load, values in ratios.items():
-        low, median, high = statistics.quantiles(values)
-        print(f"{load:20}{median:5.2f} times as fast (quartiles {low:.2f} and {high:.2f})")
-
-
-def _time_loads(addresses: str) -> dict[str, float]:
-    """Run a short form of each load on new topics, and return the durations."""
-    brokers: Settings = {"bootstrap.servers": addresses}
-    admin, topics = AdminClient(brokers), {"many": PARTITIONS, "single": 1, "t": PARTITIONS}
-    for creation in admin.create_topics([NewTopic(*topic) for topic in topics.items()]).values():
-        creation.result(_SECONDS)
-    transactional = Producer({**brokers, "transactional.id": "bench"})
-    transactional.init_transactions(_SECONDS)
-    commit(transactional, 1, 1)
-    durations = {
-        "producing": produce(brokers, count=MESSAGES // 20),
-        "consuming": consume(brokers, MESSAGES // 20),
-        "batches of 16 kB": produce({**brokers, "batch.size": 16384}, count=MESSAGES // 100),
-        "single messages": measure_single_messages(brokers, SINGLE_MESSAGES // 10)[1],
-        "small transactions": commit(transactional, 1, 25),
-    }
-    for deletion in admin.delete_topics(list(topics)).values():
-        deletion.result(_SECONDS)
-    return durations
+    asyncio.run(measure_all())
 
 
 async def brokers_of(addresses: Sequence[str]) -> str:

@@ -11,9 +11,9 @@ import click
 import msgspec
 from sqlalchemy import Engine, create_engine, make_url
 
-from bench import postgres, transaction_load
-from bench.cluster import RaftlogNodes
-from bench.command import (
+from bench import transaction_load
+from bench.harness.cluster import RaftlogNodes
+from bench.harness.command import (
     ProgressBar,
     command,
     directory_option,
@@ -22,7 +22,8 @@ from bench.command import (
     scratch_directory,
     table,
 )
-from bench.processes import START_SECONDS, Child, ChildFailed
+from bench.harness.processes import START_SECONDS, Child, ChildFailed
+from bench.peers import postgres
 from bench.transaction_load import Counts
 
 _HERE = pathlib.Path(__file__).parent.parent

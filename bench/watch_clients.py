@@ -17,7 +17,7 @@ import grpc
 import msgspec
 from google.protobuf import descriptor_pb2, message_factory
 
-from bench.processes import START_SECONDS, run_tuned
+from bench.harness.processes import START_SECONDS, run_tuned
 from raftlog import Client
 
 MODULE: Final = """

@@ -21,7 +21,8 @@ import msgspec
 import uvloop
 from rich.table import Table
 
-from bench.command import (
+from bench.deployments import HERE, Subject
+from bench.harness.command import (
     ProgressBar,
     command,
     directory_option,
@@ -30,13 +31,12 @@ from bench.command import (
     scratch_directory,
     table,
 )
-from bench.deployments import HERE, Subject
-from bench.etcd import EtcdNodes
-from bench.figures import Range, range_of
-from bench.host import HostInfo, describe_host
-from bench.processes import Child, family_use, host_cpu_seconds, python
+from bench.harness.processes import Child, family_use, host_cpu_seconds, python
+from bench.harness.ranges import Range, range_of
+from bench.harness.writers import Writers
+from bench.peers.etcd import EtcdNodes
+from bench.peers.host import HostInfo, describe_host
 from bench.watch_clients import MODULE, Arrival, Endpoint, Plan, Store, connect
-from bench.writers import Writers
 from raftlog import Client
 from raftlog.transport.client.watching import POLL_SECONDS
 

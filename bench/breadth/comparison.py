@@ -17,8 +17,8 @@ import msgspec
 import bench
 from bench.breadth.meter import Series, Size
 from bench.breadth.results import SectionResult, figures_of
-from bench.command import ProgressBar
-from bench.processes import Child, ChildFailed, python
+from bench.harness.command import ProgressBar
+from bench.harness.processes import Child, ChildFailed, python
 
 _SILENCE_SECONDS: Final = 1800.0
 

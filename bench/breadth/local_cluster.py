@@ -11,7 +11,7 @@ from datetime import timedelta
 from typing import Any, Final
 
 from bench.breadth.meter import Meter
-from bench.processes import Child, ChildFailed, family_use, python
+from bench.harness.processes import Child, ChildFailed, family_use, python
 from raftlog import Client
 
 PATIENCE: Final = timedelta(seconds=120)

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from bench.processes import family_use
+from bench.harness.processes import family_use
 
 MICROS: Final = "µs"
 PER_SECOND: Final = "per second"

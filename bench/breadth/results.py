@@ -8,8 +8,8 @@ from rich.console import RenderableType
 from rich.text import Text
 
 from bench.breadth.meter import Series
-from bench.command import table
-from bench.figures import Range, range_of
+from bench.harness.command import table
+from bench.harness.ranges import Range, range_of
 
 
 class Figure(msgspec.Struct, frozen=True, omit_defaults=True):

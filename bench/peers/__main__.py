@@ -7,15 +7,22 @@ from collections.abc import Iterator, Mapping, Sequence
 import click
 import msgspec
 
-from bench import floor, system_run
-from bench.command import ProgressBar, command, directory_option, json_option, print_result, scratch_directory
-from bench.figures import RoundMeasure, rows
-from bench.host import describe_host
-from bench.processes import ChildFailed
-from bench.profiling import profile_tables
-from bench.report import Report, tables
-from bench.systems import DEFAULT_SYSTEMS, DIRECT, PROFILED_SYSTEMS, SYSTEMS, TLS_SYSTEMS, YARDSTICK
-from bench.workload import READS, STANDARD, TRANSACTIONS, Span, Workload
+from bench.harness.command import (
+    ProgressBar,
+    command,
+    directory_option,
+    json_option,
+    print_result,
+    scratch_directory,
+)
+from bench.harness.processes import ChildFailed
+from bench.harness.workload import READS, STANDARD, TRANSACTIONS, Span, Workload
+from bench.peers import floor, system_run
+from bench.peers.figures import RoundMeasure, rows
+from bench.peers.host import describe_host
+from bench.peers.profiling import profile_tables
+from bench.peers.report import Report, tables
+from bench.peers.systems import DEFAULT_SYSTEMS, DIRECT, PROFILED_SYSTEMS, SYSTEMS, TLS_SYSTEMS, YARDSTICK
 
 _SYNCS = 500
 _QUICK_SYNCS = 100
@@ -29,7 +36,7 @@ class Selection(msgspec.Struct, frozen=True):
     rounds: int
     span: Span
     syncs: int
-    """Number of samples for each operation in `bench.floor`; 0 skips those measurements."""
+    """Number of samples for each operation in `bench.peers.floor`; 0 skips those measurements."""
     tls: bool = False
 
 

@@ -10,27 +10,11 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from bench import (
-    against,
-    deployments,
-    failover,
-    groups,
-    kv_history,
-    large_cluster,
-    large_table,
-    pauses,
-    reads,
-    shards,
-    splitting,
-    spreading,
-    tables,
-    watches,
-    witnesses,
-)
+from bench import deployments, failover, large_table, pauses, splitting, watches
+from bench.harness.processes import python
 from bench.peers.__main__ import main
-from bench.processes import python
-from bench.systems import SYSTEMS
-from bench.workload import READS, STANDARD
+from bench.peers.systems import SYSTEMS
+from bench.scale import groups, large_cluster, shards, spreading
 from jepsen_like.real.network.namespace import NoNamespaces, check_namespace_support
 from tests.support import ROOT
 
@@ -110,10 +94,6 @@ def test_a_simulated_cluster_is_repaired() -> None:
     assert json.loads(done.stdout)["replicas of the lost node"] == 5
 
 
-def test_a_history_that_drops_versions_in_batches_is_measured() -> None:
-    assert kv_history.measure(keys=1, versions=2500).read > 0
-
-
 def test_an_unknown_system_is_refused_by_name() -> None:
     done = CliRunner().invoke(main, ["--only", "zookeeper"])
     assert done.exit_code == 2
@@ -127,27 +107,6 @@ def test_a_system_that_is_not_installed_is_named_with_what_it_needs(
     done = CliRunner().invoke(main, ["--only", "etcd", "--no-floor", "--dir", str(tmp_path)])
     assert done.exit_code == 1
     assert "etcd is not measured, because it is not installed: apt install etcd-server" in done.output
-
-
-@pytest.mark.accept
-def test_two_checkouts_are_compared_under_every_load(tmp_path: Path) -> None:
-    rows = run_for_json(tmp_path, against.main, f"{ROOT} --rounds 1 --seconds 0.2")
-    assert [row["workload"] for row in rows] == [load.name for load in STANDARD]
-    assert all(row["here"] > 0 < row["there"] and row["work"]["least"] > 0 for row in rows)
-
-
-@pytest.mark.accept
-def test_reads_with_and_without_witnesses_are_measured(tmp_path: Path) -> None:
-    rows = run_for_json(tmp_path, witnesses.main, "--rounds 1 --seconds 0.1 --dead-follower")
-    assert [row["mix"] for row in rows if row["ratio"] > 0] == [mix.name for mix in witnesses.MIXES]
-
-
-@pytest.mark.accept
-def test_reads_of_every_level_are_measured(tmp_path: Path) -> None:
-    rows = run_for_json(tmp_path, reads.main, "--rounds 1 --seconds 0.2")
-    expected = [(way.name, load.name) for load in READS for way in reads.READ_PATHS]
-    assert [(row["way"], row["workload"]) for row in rows] == expected
-    assert all(row["rate"]["median"] > 0 for row in rows)
 
 
 @pytest.mark.slow
@@ -188,12 +147,6 @@ def test_deployments_are_measured_beside_restarts(tmp_path: Path) -> None:
         == result["deployment"][0]["seconds"] / result["restart_there"][0]["seconds"]
     )
     assert min(result["restart"][0]["seconds"], result["to_deployment"]["median"]) > 0
-
-
-@pytest.mark.accept
-def test_a_table_is_measured_beside_a_dict(tmp_path: Path) -> None:
-    result = run_for_json(tmp_path, tables.main, "--entries 20000 --rounds 1")
-    assert all(figure["ratio"]["median"] > 0 for figure in result)
 
 
 @pytest.mark.accept

@@ -8,10 +8,11 @@ import subprocess
 import pytest
 from click.testing import CliRunner
 
-from bench.processes import python
+from bench.harness.processes import python
 from tests.support import ROOT
 
-LISTED = sorted(set(re.findall(r"`(bench\.\w+)`", (ROOT / "docs/contributing/benchmarks.md").read_text())))
+LISTED = sorted(set(re.findall(r"`(bench\.[\w.]+)`", (ROOT / "docs/contributing/benchmarks.md").read_text())))
+MAIN_MODULES = {"bench.peers": "bench.peers.__main__"}
 
 
 def test_the_manual_lists_benchmarks() -> None:
@@ -20,7 +21,7 @@ def test_the_manual_lists_benchmarks() -> None:
 
 @pytest.mark.parametrize("module", LISTED)
 def test_help_is_printed_without_measuring(module: str) -> None:
-    done = CliRunner().invoke(importlib.import_module(module).main, ["--help"])
+    done = CliRunner().invoke(importlib.import_module(MAIN_MODULES.get(module, module)).main, ["--help"])
     assert (done.exit_code, done.output[:6]) == (0, "Usage:")
 
 
@@ -29,13 +30,8 @@ def test_help_is_printed_without_measuring(module: str) -> None:
 @pytest.mark.parametrize(
     "command, printed",
     [
-        ("indexes --entries 2000 --small 500 --calls 200 --rounds 1", "adds an index"),
-        ("fixtures --rounds 1", "in the process"),
-        ("kv_bulk --keys 1000", "export"),
-        ("spread_transactions --rounds 1", "home"),
+        ("scale.spread_transactions --rounds 1", "home"),
         ("sql --rounds 1 --seconds 0.2", "{"),
-        ("starts --rounds 1", "import"),
-        ("topic_transactions", "at a time"),
         ("transactions --only raftlog --rounds 1", "one contended row"),
     ],
 )

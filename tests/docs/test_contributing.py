@@ -1,5 +1,6 @@
 """The commands in the contributors' guide exist, and accept the options that are shown."""
 
+import importlib.util
 import re
 import shlex
 
@@ -24,6 +25,6 @@ def test_a_command_of_the_laboratory_has_these_options_and_choices(line: str) ->
 
 
 def test_the_listed_benchmarks_exist() -> None:
-    modules = re.findall(r"\bbench\.(\w+)", GUIDE)
+    modules = re.findall(r"\bbench(?:\.\w+)+", GUIDE)
     assert modules
-    assert [name for name in modules if not (ROOT / "bench" / f"{name}.py").exists()] == []
+    assert [name for name in modules if not importlib.util.find_spec(name)] == []

@@ -16,7 +16,7 @@ import raftlog
 from bench.breadth.loads import in_sequence
 from bench.breadth.meter import Load, Meter
 from raftlog import Context, KeepsFiles, Machine, Table, command, encode_call, query
-from raftlog.machine.state_kinds import discard_machine, manage
+from raftlog.machine import state_kinds
 
 _FOUND: Final = 10
 """The orders of each customer."""
@@ -92,7 +92,8 @@ class InTables:
     def __init__(self, kind: type[Orders], folder: pathlib.Path) -> None:
         self._kind = kind
         self._machine: Any = kind()
-        manage(self._machine)
+        if hasattr(state_kinds, "manage"):
+            state_kinds.manage(self._machine)
         cast(KeepsFiles, self._machine).use_scratch_folder(folder)
 
     def fill(self, rows: Calls) -> None:
@@ -109,7 +110,7 @@ class InTables:
         return [id for id, _ in self._machine.find(customer)]
 
     def close(self) -> None:
-        discard_machine(self._machine)
+        state_kinds.discard_machine(self._machine)
 
 
 class InSqlite:

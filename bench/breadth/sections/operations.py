@@ -5,7 +5,7 @@ from random import Random
 from bench.breadth.loads import in_sequence, in_tasks
 from bench.breadth.local_cluster import run, running_cluster
 from bench.breadth.meter import MICROS, Load, Meter, Series
-from bench.processes import python
+from bench.harness.processes import python
 from statemachines.kv import KeyValue
 
 

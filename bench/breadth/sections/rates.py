@@ -3,10 +3,10 @@
 from typing import Final
 
 from bench.breadth.meter import PER_SECOND, Meter, Series
-from bench.cluster import RaftlogNodes
-from bench.processes import run_tuned
-from bench.raftlog_target import RaftlogTarget
-from bench.workload import Callers, Readers, Span, Workload, run
+from bench.harness.cluster import RaftlogNodes
+from bench.harness.processes import run_tuned
+from bench.harness.raftlog_target import RaftlogTarget
+from bench.harness.workload import Callers, Readers, Span, Workload, run
 
 RUN: Final = run_tuned
 _WORKLOADS: Final[dict[str, Workload]] = {

@@ -105,6 +105,9 @@ async def measure(meter: Meter) -> None:
     replica, plain = _Replica(entries), PlainOrders()
     chunks = list(replica.applier.write(replica.applier.capture()))
     replica.applier.restore(chunks)
+    await meter.compare(
+        "full garbage collection, per object", {"raftlog": in_sequence(_collect_all, 1, each=entries)}
+    )
     plain.place(0, entries)
 
     async def compare(title: str, method: str, arguments: Iterable[tuple[Any, ...]], each: int = 1) -> None:
@@ -157,6 +160,11 @@ async def measure(meter: Meter) -> None:
     }
     await meter.compare("fail after removing a key, per object", removals)
     await compare("insert an object", "place", ((entries + number, 1) for number in numbers))
+
+
+def _collect_all(_: int) -> None:
+    gc.unfreeze()
+    gc.collect()
 
 
 def _allocated(work: Callable[[], object]) -> int:

@@ -6,9 +6,9 @@ from typing import Final
 
 from bench.breadth.loads import in_tasks
 from bench.breadth.meter import Meter, perform
-from bench.cluster import RaftlogNodes, issue_certificates
-from bench.raftlog_target import RaftlogTarget
-from bench.workload import KEYS, VALUE
+from bench.harness.cluster import RaftlogNodes, issue_certificates
+from bench.harness.raftlog_target import RaftlogTarget
+from bench.harness.workload import KEYS, VALUE
 
 _LARGE: Final = bytes(100_000)
 _LOADS: Final = (

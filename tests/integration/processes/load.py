@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
-from bench.writers import Writers
+from bench.harness.writers import Writers
 from raftlog.machine.call_errors import CallFailed
 from tests.integration.processes.store import Store
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.writers import Writers
+from bench.harness.writers import Writers
 from jepsen_like.real.nodes.cluster import ProcessCluster
 from raftlog.client import Client
 from raftlog.core.ids import META_GROUP, NodeId

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.processes import cpu_used
+from bench.harness.processes import cpu_used
 from raftlog import Client, LocalCluster
 from statemachines.held import held
 from statemachines.lock import Locks

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from bench import histories
+from bench.campaigns import histories
 from jepsen_like.check import EventType, History, Verdict
 from jepsen_like.check.checkers import CHECKERS
 from tests.jepsen_like.check.history_notation import done, history

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from bench import archive_faults
+from bench.campaigns import archive_faults
 from jepsen_like.real.raft_cluster import raft_cluster
 from raftlog import Archive, BlockingClient, LocalCluster
 from raftlog.cli.exit_codes import Exit

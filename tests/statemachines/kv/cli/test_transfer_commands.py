@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.etcd import EtcdNodes
+from bench.peers.etcd import EtcdNodes
 from raftlog import BlockingClient, encode_call
 from statemachines.kv import KeyValue
 from statemachines.kv.cli.export_file import Record, own_lines

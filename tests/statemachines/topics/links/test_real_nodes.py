@@ -9,7 +9,7 @@ from itertools import count
 
 import pytest
 
-from bench.links import MACHINES, follow_and_replay
+from bench.campaigns.links import MACHINES, follow_and_replay
 from raftlog import BlockingClient
 from raftlog.admin.local_cluster import LocalCluster
 from raftlog.cli.exit_codes import Exit

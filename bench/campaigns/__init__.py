@@ -1,0 +1,1 @@
+"""Long runs that verify their results, and that tests also use."""

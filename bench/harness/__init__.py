@@ -1,0 +1,1 @@
+"""What the benchmarks share: processes and clusters, workloads, options and output."""
