@@ -80,7 +80,7 @@ def run_section(
             bar.advance(f"{section}: {label}")
             runs[label] += 1
             due = [worker for worker in workers if worker.label == label]
-            for worker in due if runs[label] % 2 else reversed(due):
+            for worker in due if runs[label] % 2 else due[::-1]:
                 worker.resume()
                 worker.wait()
             due = [worker for worker in due if worker.label]

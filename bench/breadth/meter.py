@@ -75,8 +75,8 @@ class Meter:
     @asynccontextmanager
     async def include(self, *pids: int) -> AsyncIterator[None]:
         """Count these processes and their descendants as the nodes. They must be idle now."""
-        self._pids, shares = pids, []
-        for _ in range(3):
+        self._pids, shares = pids, list[float]()
+        for _ in range(2):
             before, began = self.node_seconds(), time.monotonic()
             await asyncio.sleep(_IDLE_SECONDS * min(self.size.scale, 1))
             shares.append((self.node_seconds() - before) / (time.monotonic() - began))

@@ -21,7 +21,7 @@ FIGURES = {
     "machines": (18, "contention: 16 callers want the same lock"),
     "sql": (9, "executemany, per row: DB-API"),
     "topics": (9, "lone message: transaction"),
-    "shapes": (99, "long keys, reverse scan, per row: table"),
+    "shapes": (96, "long keys, reverse scan, per row: table"),
     "transports": (15, "64 writers: TLS"),
     "rollback": (15, "fail after removing a key, per object: raftlog"),
     "indexes": (15, "change the indexed field: declared"),

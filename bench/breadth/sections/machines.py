@@ -1,5 +1,6 @@
 """The queue, locks, and the read levels, transactions and history of `kv`, beside its plain calls."""
 
+import asyncio
 from collections.abc import Awaitable
 from datetime import timedelta
 from functools import partial
@@ -41,9 +42,8 @@ async def _measure_writes(meter: Meter, client: Client) -> None:
         async with held(client, f"lock {number % locks}"):
             pass
 
-    for warm_up in put, run_job, partial(lock, 1):
-        await warm_up(0)
-    for title, callers, count in ("1 caller", 1, meter.scaled(40)), ("32 callers", 32, meter.scaled(480)):
+    await asyncio.gather(put(0), run_job(0), lock(1, 0))  # opens the sessions
+    for title, callers, count in ("1 caller", 1, meter.scaled(30)), ("32 callers", 32, meter.scaled(320)):
         loads = {
             "put": in_tasks(put, count, callers),
             "transaction of kv": in_tasks(transact, count, callers),

@@ -10,7 +10,7 @@ from statemachines.kv import KeyValue
 
 
 async def measure(meter: Meter) -> None:
-    count, random = meter.scaled(50_000), Random(1)
+    count, random = meter.scaled(25_000), Random(1)
     pairs = [(f"k{number:08}", random.randbytes(50).hex().encode()) for number in range(count)]
     async with running_cluster(meter, "data", "kv") as cluster:
 

@@ -18,12 +18,12 @@ _WORKLOADS: Final[dict[str, Workload]] = {
 
 
 async def measure(meter: Meter) -> None:
-    span = Span(warm=0.15 * meter.size.scale, seconds=0.5 * meter.size.scale)
+    span = Span(warm=0.1 * meter.size.scale, seconds=0.5 * meter.size.scale)
     async with RaftlogNodes(meter.home) as nodes, RaftlogTarget(nodes.addresses) as target:
         for number, (name, workload) in enumerate(_WORKLOADS.items()):
             await run(workload, target, span)
             rates = []
-            for _ in range(3 * meter.size.rounds):  # elapsed time is noisier than processor time
+            for _ in range(2 * meter.size.rounds + 1):  # elapsed time is noisier than processor time
                 async with meter.exclusive(name):
                     rates.append((await run(workload, target, span)).rate)
             meter.report(Series(name, PER_SECOND, rates, "1 writer" if number else None))

@@ -11,19 +11,19 @@ from bench.harness.raftlog_target import RaftlogTarget
 from bench.harness.workload import KEYS, VALUE
 
 _LARGE: Final = bytes(100_000)
-_LOADS: Final = (
-    ("1 writer", VALUE, 1, 60),
-    ("64 writers", VALUE, 64, 1920),
-    ("1 reader", None, 1, 150),
+_LOADS: Final[tuple[tuple[str, bytes | None, int, int], ...]] = (
+    ("1 writer", VALUE, 1, 40),
+    ("64 writers", VALUE, 64, 1280),
+    ("1 reader", None, 1, 100),
     ("64 readers", None, 64, 2560),
-    ("4 writers of 100 kB", _LARGE, 4, 24),
+    ("4 writers of 100 kB", _LARGE, 4, 16),
 )
 """The title, the value to write, the callers and the calls."""
 
 
 async def measure(meter: Meter) -> None:
     async with AsyncExitStack() as stack:
-        targets, pids = {}, list[int]()
+        targets, pids = dict[str, RaftlogTarget](), list[int]()
         for name in "gRPC", "TLS", "direct":
             (home := meter.home / name).mkdir()
             nodes = RaftlogNodes(home, flags=("--direct-port", "0") if name == "direct" else ())

@@ -19,7 +19,7 @@ _EVENTS: Final = 1000
 
 
 async def measure(meter: Meter) -> None:
-    store, count = Store(DATACLASS, meter.home), meter.scaled(2000)
+    store, count = Store(DATACLASS, meter.home), meter.scaled(2000, 200)
     async with running_cluster(meter, "data", machine_flag(store.table)) as cluster:
         client = cluster.client
         for first in (0, count):
@@ -29,7 +29,7 @@ async def measure(meter: Meter) -> None:
                 await stack.enter_async_context(client.watch(store.table.get, store.key(number)))
                 for number in range(count)
             ]
-            await asyncio.gather(*map(anext, watches))
+            await asyncio.gather(*(anext(watch) for watch in watches))
             await _measure_results(meter, client, store, watches)
             await _measure_rates(meter, client, store, watches)
         await _measure_events(meter, client, store)
@@ -47,7 +47,7 @@ async def _measure_results(
         return count
 
     async def deliver() -> int:
-        await asyncio.gather(write(0), *map(anext, watches))
+        await asyncio.gather(write(0), *(anext(watch) for watch in watches))
         return count
 
     loads: dict[str, Load] = {
