@@ -6,6 +6,7 @@ import re
 import socket
 from collections.abc import Iterable
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Self
 
 _ADDRESS_PATTERN = re.compile(
@@ -59,6 +60,7 @@ class Address:
             return False
 
 
+@lru_cache(maxsize=1024)  # every request with a certificate asks, and parsing an address is slow
 def normalize_host(name: str) -> str:
     """Normalize a host for comparison: names in lower case, IP addresses in their shortest form."""
     try:

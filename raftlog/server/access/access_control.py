@@ -6,7 +6,7 @@ as one topic. Client streams, unary calls, HTTP and front ends all use these cla
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from functools import cache, cached_property
+from functools import cache, cached_property, lru_cache
 from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any, TypeAlias
@@ -31,6 +31,7 @@ from raftlog.util.text import printable
 _ALL_RIGHTS, _NOTHING = Rights({CLUSTER: AccessRole.ADMIN}), Rights()
 _MAX_ROLES_LENGTH = 400
 """Max characters of a list of roles in an error message, which gRPC must fit into a header."""
+_MAX_REMEMBERED_CALLERS = 1024
 _PAGE_QUERY = PAGE_QUERY.encode()
 _READABLE_TABLES = frozenset((SESSIONS, GROUPS, REPLICA_VIEW))
 """The built-in tables whose queries quote no commands. The name of a timer, for example, often has an argument."""
@@ -83,7 +84,7 @@ class Access:
         self._own_credentials = (
             None if node_token is None else Caller(token=fingerprint(node_token) if node_token else "")
         )
-        self._list = AccessList()
+        self._use(AccessList())
         self.nodes: Callable[[], Collection[str]] = frozenset
         """Returns the hosts to which this node replicates the log."""
         self.reload()
@@ -97,7 +98,7 @@ class Access:
         """Return the caller's current rights."""
         if self.path is None:
             return _ALL_RIGHTS if caller.names or not self._requires_certificate else _NOTHING
-        return _ALL_RIGHTS if self._is_node(caller) else self._list.rights(caller)
+        return _ALL_RIGHTS if self._is_node(caller) else self._listed_rights(caller)
 
     def lists_token(self, caller: Caller) -> bool:
         """Return whether the access list contains the caller's token."""
@@ -156,7 +157,11 @@ class Access:
                 f"the access list {self.path} does not have this node's own token under [admin]: without --tls-mutual, "
                 "nodes know each other by their tokens (RAFTLOG_TOKEN) only"
             )
+        self._use(access_list)
+
+    def _use(self, access_list: AccessList) -> None:
         self._list = access_list
+        self._listed_rights = lru_cache(_MAX_REMEMBERED_CALLERS)(access_list.rights)
 
     def __str__(self) -> str:
         """Return a one-line summary of who has which role."""
@@ -190,6 +195,11 @@ class Permit:
     def caller(self) -> Caller:
         return self._caller
 
+    @property
+    def is_admin(self) -> bool:
+        """Whether the caller is an administrator now, and so may run every call."""
+        return self._access.rights(self._caller).role() is AccessRole.ADMIN
+
     def with_token(self, token: str) -> Permit | None:
         """Return a permit for this caller with `token` added, or None if the access list lacks the token."""
         caller = Caller(self._caller.names, fingerprint(token))
@@ -220,7 +230,7 @@ class Permit:
 
         Only an administrator may name another sender, as a node does when it forwards a call over a stream.
         """
-        owner, is_admin = self._owner, self._access.role(self._caller) is AccessRole.ADMIN
+        owner, is_admin = self._owner, self.is_admin
         return [
             command
             if may_be_forwarded and is_admin and command.caller

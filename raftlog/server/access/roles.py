@@ -50,18 +50,19 @@ class Rights(msgspec.Struct, frozen=True):
 
     def role(self, scope: Scope = CLUSTER) -> AccessRole:
         """Return the highest role that covers the whole of `scope`."""
+        get, none = self.roles.get, AccessRole.NONE
         if scope is CLUSTER:
-            return self.roles.get(CLUSTER, AccessRole.NONE)
-        enclosing = [CLUSTER, Scope(scope.machine), scope]
+            return get(CLUSTER, none)
+        role = max(get(CLUSTER, none), get(Scope(scope.machine), none), get(scope, none))
         if scope.part.endswith(ANY_SUFFIX):
-            enclosing += [
-                granted
-                for granted in self.roles
-                if granted.machine == scope.machine
-                and granted.part.endswith(ANY_SUFFIX)
-                and scope.part.startswith(granted.part[:-1])
-            ]
-        return max(self.roles.get(granted, AccessRole.NONE) for granted in enclosing)
+            for granted, granted_role in self.roles.items():
+                if (
+                    granted.machine == scope.machine
+                    and granted.part.endswith(ANY_SUFFIX)
+                    and scope.part.startswith(granted.part[:-1])
+                ):
+                    role = max(role, granted_role)
+        return role
 
     def role_within(self, machine: str = "") -> AccessRole:
         """Return the highest role for any part of a state machine, or of the cluster if `machine` is empty."""

@@ -361,7 +361,7 @@ class Dispatcher:
         """
         if len(body) > (limit := limit or self.limits.command_bytes):
             return CallTooLarge(method, len(body), limit)
-        if permit is None:
+        if permit is None or permit.is_admin:
             return None
         name, kind = name_of(self.node, group), self.node.machines.class_of(group)
         reason = permit.why_call_denied(role, name, kind, body, target)

@@ -87,7 +87,9 @@ def is_placed(node: Node, group: GroupId) -> bool:
 
 def is_forwarded(node: Node, group: GroupId) -> bool:
     """Return whether requests for a group may have to go to another node, also because this node is a standby."""
-    return is_placed(node, group) or (node.stands_by(group) and bool(node.leader(group)))
+    return is_placed(node, group) or (
+        node.serves(group) and bool(node.leader(group)) and node.stands_by(group)
+    )
 
 
 def end_of_parent(node: Node, group: GroupId) -> Position | None:

@@ -147,6 +147,18 @@ async def test_options_requests_get_the_status_of_get(tmp_path):
         assert (await send_raw(server, "OPTIONS * HTTP/1.0\r\n\r\n"))[0] == 204
 
 
+@pytest.mark.parametrize(
+    "line, status", [("CONNECT node.example:80", 404), ("GET /a%0Ab", 404), ("DELETE /read", 405)]
+)
+async def test_a_request_without_a_route_gets_json_and_the_security_headers(line, status):
+    async with port() as server:
+        got, headers, body = await send_raw(server, f"{line} HTTP/1.0\r\n\r\n")
+    assert got == status
+    assert {"Content-Type: application/json", "X-Frame-Options: DENY"} <= headers
+    assert ("Allow: GET,HEAD,OPTIONS,POST" in headers) == (status == 405)
+    assert '"applied":"no"' in body
+
+
 async def test_explicit_head_and_options_routes_take_precedence():
     async with port() as server:
         for method, path in (("HEAD", "/own"), ("OPTIONS", "/own"), ("GET", "/own/")):
