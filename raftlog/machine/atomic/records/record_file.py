@@ -1,6 +1,6 @@
 """`RecordFile`: a file to which a table appends records, and which snapshots share once it is sealed.
 
-A start trusts only snapshots and the log, so a file needs no recovery. It is open only during a read or a write.
+A start trusts only snapshots and the log, so a file needs no recovery. Only the files that were read last stay open.
 A file that does not fit on the disk, or cannot be opened now, waits in memory (`raftlog.machine.saving.scratch_space`).
 """
 
@@ -9,6 +9,7 @@ import hashlib
 import os
 import threading
 import weakref
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from io import FileIO
@@ -30,7 +31,10 @@ SUFFIX: Final = ".rows"
 _MIN_SYNCED_BYTES: Final = 64 << 10
 """A smaller file is left for its snapshot to sync."""
 _NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT)
+MAX_READERS = 32
+"""The number of files that a process keeps open for reading. Opening a file costs several times as much as a read."""
 _numbers = count()
+_with_readers: Final = deque[weakref.ref["RecordFile"]]()
 
 
 class TableFiles:
@@ -60,6 +64,13 @@ class TableFiles:
         return self.fail(error)
 
 
+class _Reader(FileIO):
+    """A file that is closed with its last reference, so that no thread can close it during the read of another."""
+
+    def __del__(self) -> None:
+        self.close()
+
+
 class RecordFile:
     """Bytes that grow until they are sealed. Any thread may use the methods, which raise OSError.
 
@@ -72,6 +83,7 @@ class RecordFile:
         """Empty while the content is in memory."""
         self._folder = folder
         self._memory: bytes | bytearray = bytearray()
+        self._reader: _Reader | None = None
         self._source: SharedFile | None = None
         """The file of a snapshot, if this object only reads that in place."""
         self._written = xxh3_64()
@@ -117,8 +129,19 @@ class RecordFile:
         memory = self._memory  # first, because another thread may store the file meanwhile
         if not self.path:
             return bytes(memory[offset : offset + length])
-        with FileIO(self.path) as file:  # unlike a bare descriptor, this is closed if a query is interrupted
-            return os.pread(file.fileno(), length, offset)
+        reader = self._reader or self._open_reader()
+        return os.pread(reader.fileno(), length, offset)
+
+    def _open_reader(self) -> _Reader:
+        """Open the file, and keep it open until `MAX_READERS` others have been opened."""
+        with suppress(IndexError):  # another thread may be faster
+            while len(_with_readers) >= MAX_READERS:
+                if (oldest := _with_readers.popleft()()) is not None:
+                    oldest._reader = None
+        reader = _Reader(self.path)
+        _with_readers.append(weakref.ref(self))
+        self._reader = reader
+        return reader
 
     def append(self, data: bytes) -> int | None:
         """Add data and return its offset, or return None if the file is sealed. A failure leaves the file unchanged."""
@@ -194,6 +217,7 @@ class RecordFile:
         self.store()
         if self._checksum is None:
             # At once, since a busy node returns the GIL only after milliseconds. One more byte reveals a longer file.
+            self._reader = None  # a snapshot links whatever has the path by now
             content = self.read(0, self.size + 1)
             if xxh3_64_intdigest(content) != self._written.intdigest():
                 raise OSError("it is damaged")

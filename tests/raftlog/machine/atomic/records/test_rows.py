@@ -165,8 +165,19 @@ def test_the_live_rows_have_no_trace_of_a_removed_row(tmp_path):
     assert [key for key, _ in CONTENT if key in content] == [key for key, _ in CONTENT[::2]]
 
 
+def test_a_removed_file_that_is_still_open_gives_right_answers_and_fails_the_next_snapshot(tmp_path):
+    _, rows = new_rows(tmp_path, CONTENT)
+    assert list(rows.scan(FIRST, END)) == CONTENT
+    for path in tmp_path.iterdir():
+        path.unlink()
+    assert list(rows.scan(FIRST, END)) == CONTENT
+    with pytest.raises(LocalFailure):
+        saved(rows)
+
+
 @pytest.mark.parametrize("how", ["flip", "cut", "remove"])
-def test_no_damage_gives_a_wrong_answer(tmp_path, how):
+def test_no_damage_gives_a_wrong_answer(tmp_path, how, monkeypatch):
+    monkeypatch.setattr(record_file, "MAX_READERS", 1)  # an open file outlasts its removal
     rng, detected = random.Random(1), 0
     for number in range(40):
         files, rows = new_rows(folder := tmp_path / str(number), CONTENT)
@@ -236,7 +247,7 @@ def test_a_shortage_fails_only_a_view_and_lets_a_write_wait_in_memory(tmp_path, 
     with (
         patch("builtins.open", side_effect=error),
         patch.object(Path, "touch", side_effect=error),
-        patch.object(record_file, "FileIO", side_effect=error),
+        patch.object(record_file, "_Reader", side_effect=error),
     ):
         rows.put(b"large", bytes(50_000))
         with pytest.raises(LocalFailure, match="limits on open files"):
@@ -245,3 +256,17 @@ def test_a_shortage_fails_only_a_view_and_lets_a_write_wait_in_memory(tmp_path, 
             flat(rows.view().batches())
     assert not files.failure
     assert flat(rows.view().batches()) == sorted([*CONTENT, (b"large", bytes(50_000))])
+
+
+def test_only_a_few_files_stay_open_and_none_after_its_removal(tmp_path, monkeypatch):
+    monkeypatch.setattr(record_file, "MAX_READERS", 3)
+    files = [record_file.RecordFile.begin(tmp_path, bytes([number])) for number in range(10)]
+    assert [file.read(0, 1) for file in files * 2] == [bytes([number]) for number in range(10)] * 2
+    descriptors = [file._reader.fileno() for file in files if file._reader is not None]
+    assert len(descriptors) == 3
+    with patch.object(record_file, "_Reader", side_effect=AssertionError):
+        assert files[-1].read(0, 1) == b"\x09"
+    files.clear()
+    for descriptor in descriptors:
+        with pytest.raises(OSError, match="Bad file descriptor"):
+            os.fstat(descriptor)
