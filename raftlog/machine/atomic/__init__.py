@@ -21,6 +21,7 @@ feature levels 10 and 11.
 - `comparison`: finds the rows that a long call has not changed.
 - `outline`: finds untouched rows sooner, if a loop has decoded them.
 - `value_codec`, `limits`: the encoding of values, and the max sizes of keys and values.
+- `round_trip`: the values that need no trial decoding before they are stored.
 - `records`: a table's encoded rows, and the files that hold them.
 - `table_stream`: the chunks of a snapshot with tables.
 """

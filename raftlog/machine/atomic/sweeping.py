@@ -19,7 +19,7 @@ import copy
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import compress, repeat, starmap
+from itertools import compress, repeat
 from operator import attrgetter
 from typing import Any, ClassVar, Final, NamedTuple, TypeAlias
 
@@ -123,7 +123,7 @@ class SweepingTransaction(Transaction):
     ) -> Iterator[Iterable[tuple[bytes, Found]]]:
         codec, opened = table.type.values, self._open(table)
         # A hook would notice that it runs early, or for a row that the loop never reaches.
-        if codec.is_constant or codec.runs_user_code:
+        if codec.is_constant or codec.has_hooks:
             yield from Transaction.read_ahead(self, table, records)
             return
         passed, max_size = 0, transaction.SWEEP_BYTES // _RUNS_PER_SWEEP
@@ -219,8 +219,9 @@ class SweepingTransaction(Transaction):
         if measured := self._measured:
             # A row may grow long after its use, so one earlier row stands for the others.
             sample = measured[xxh3_64_intdigest(b"", len(measured)) % len(measured)]
-            self._room -= _MAX_UNMEASURED * _growth(*sample)
-        self._room -= sum(starmap(_growth, self._unmeasured.items()))
+            self._room -= _MAX_UNMEASURED * _growth(*sample, self.is_lossless)
+        for slot, codec in self._unmeasured.items():
+            self._room -= _growth(slot, codec, self.is_lossless)
         measured += self._unmeasured.items()
         self._unmeasured.clear()
         if is_due := self._room < 0:
@@ -460,9 +461,9 @@ def _compare(
     return results
 
 
-def _growth(slot: Slot, codec: ValueCodec) -> int:
-    """Measure a row, and return the bytes that it has gained since the last time."""
-    size = len(_try(codec.encode, slot.value) or b"")
+def _growth(slot: Slot, codec: ValueCodec, is_rough: bool) -> int:
+    """Measure a row, and return the bytes that it has gained since the last time. Old logs need the exact size."""
+    size = len(_try(codec.encode_roughly if is_rough else codec.encode, slot.value) or b"")
     if codec.find_unstored is not None and (objects := codec.find_unstored(slot.value)):
         size += sum(large_attributes(objects).values())
     if (growth := size - slot.size) <= 0:

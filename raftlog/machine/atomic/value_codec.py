@@ -8,12 +8,15 @@ from typing import Any, Final
 import msgspec
 from msgspec import inspect as shapes
 
+from raftlog.machine.atomic.round_trip import exact_values
 from raftlog.machine.saving.attributes import stored_type
 from raftlog.machine.saving.plain_data import is_immutable
 from raftlog.machine.tracking.trackers import check_zone
 from raftlog.machine.values.codec import STATE, codec_of, own_decoder, own_encoder
 from raftlog.machine.values.conversions import conversion_of
+from raftlog.machine.values.models import is_model
 from raftlog.machine.values.nodes import (
+    OBJECT_TYPES,
     ModelType,
     children,
     classes_of,
@@ -51,6 +54,9 @@ class ValueCodec:
         self.is_constant = self.is_immutable and self.find_unstored is None
         """Whether not even an attribute that is no field can be set on any part of a value."""
         self.runs_user_code = runs_user_code(hint)
+        self.has_hooks = self.runs_user_code or _has_private_objects(tree)
+        """Whether decoding may run a hook, also in a private attribute of a model."""
+        self._exact = None if self.runs_user_code else exact_values(tree)
         # msgspec alone would drop time zones and private fields.
         has_times = has_node(tree, (shapes.DateTimeType, shapes.TimeType))
         is_plain = fits_msgspec(hint) and not has_times and not has_private_fields(hint)
@@ -102,6 +108,8 @@ class ValueCodec:
                     check_derived(find(value, True), self._decoded_objects(find, data, read_old))
             if stored is not None and data == stored:
                 return stored
+            if self._exact is not None and self._exact.includes(value):
+                return data
             if (again := self.encode(restored := self.decode(data))) == data:
                 return data
             # Decoding may normalize a value without changing it, as from 1 to 1.0. But `==` may ignore a field that a
@@ -123,6 +131,15 @@ class ValueCodec:
             f"{self.place} cannot hold {value!r:.200}, which would come back as {restored!r:.200}: {remedy}"
         )
 
+    def encode_roughly(self, value: Any) -> bytes:
+        """Return about as many bytes as `encode`, and equally many on all replicas. The bytes may not decode."""
+        if self._exact is not None:
+            try:
+                return _encode_roughly(value)
+            except NO_ENCODING:
+                pass
+        return self.encode(value)
+
     def _decoded_objects(
         self, find: Finder, data: bytes, read_old: Callable[[], bytes | None]
     ) -> Iterator[Sequence[Any]]:
@@ -139,6 +156,22 @@ def runs_user_code(hint: Any) -> bool:
         for node in walk_type(type_tree(hint))
         for field in getattr(getattr(node, "cls", None), "__attrs_attrs__", ())
     )
+
+
+def _has_private_objects(tree: shapes.Type) -> bool:
+    """Return whether a model has objects in its private attributes or extra fields, which `walk_type` omits."""
+    models = [node for node in walk_type(tree) if isinstance(node, ModelType)]
+    hidden = [field.type for node in models for field in node.private] + [node.extra for node in models]
+    return any(node is not None and has_node(node, OBJECT_TYPES) for node in hidden)
+
+
+def _fields_of_model(value: Any) -> object:
+    if not is_model(type(value)):
+        raise TypeError("msgspec cannot encode the value")
+    return value.__dict__
+
+
+_encode_roughly: Final = msgspec.msgpack.Encoder(enc_hook=_fields_of_model).encode
 
 
 def describe_type(node: shapes.Type) -> str:
