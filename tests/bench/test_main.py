@@ -65,13 +65,7 @@ def test_every_figure_is_measured(section, tmp_path):
 @pytest.mark.slow
 def test_a_feature_that_the_other_checkout_lacks_is_left_out(checkout, tmp_path):
     with (checkout / "raftlog" / "__init__.py").open("a") as file:
-        file.write(
-            "\n_export = __getattr__\n"
-            "def __getattr__(name):\n"
-            "    if name == 'Index':\n"
-            "        raise AttributeError(name)\n"
-            "    return _export(name)\n"
-        )
+        file.write("del Index\n")
     code, [result] = run(tmp_path, "indexes", f"--against={checkout}")
     assert (code, len(result["figures"])) == (0, FIGURES["indexes"][0])
     for name, figure in result["figures"].items():

@@ -80,6 +80,7 @@ async def measure_result(
     plain = msgspec.to_builtins([store.row(number) for number in range(rows)], enc_hook=vars)
     path = f"/machines/{machine_name(machine)}/v1/page"
     with closing(cluster.leader_http()) as http:
+        await http.post(path, {"start": 0, "count": 1})  # a node's first request is far slower
         loads = {
             "json module": in_sequence(lambda _: json.loads(json.dumps(plain)), 2),
             "Client": in_tasks(lambda _: cluster.client.call(machine.page, 0, rows), 2),

@@ -48,7 +48,7 @@ def test_in_process(raft_cluster):
 def test_simulation():
     from jepsen_like import simulate
 
-    simulate(Stock)
+    simulate(Stock, seeds=1, span="5s")
 """,
 }
 
