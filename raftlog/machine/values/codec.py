@@ -35,7 +35,7 @@ from msgspec.structs import asdict
 
 from raftlog.machine.local_failure import is_local
 from raftlog.machine.values.conversions import CANNOT_CONVERT, Converted, conversion_of, function_in
-from raftlog.machine.values.models import is_of_pydantic, is_root_model
+from raftlog.machine.values.models import has_usual_state, is_constant_factory, is_of_pydantic, is_root_model
 from raftlog.machine.values.nodes import (
     OBJECT_TYPES,
     SET_TYPES,
@@ -76,6 +76,7 @@ _NO_ENCODING = Raw(encode(msgspec.msgpack.Ext(0, b"")))
 """Stands for a default that has no encoding, such as a sentinel object."""
 _NIL = Raw(encode(None))
 _ABSENT = object()
+_SKIPS_AFTER_FAILURE = 7
 _HAS_USUAL_ZONE = "(v.tzinfo is UTC or v.tzinfo is None)"
 _UNSET_FIELD = "_raftlog_unset"
 """The attribute of a model's draft that holds `UNSET_KEY`."""
@@ -246,14 +247,28 @@ class Codec:
 class _Compound(Codec):
     """A type with parts. msgspec decodes all parts in one pass, unless the data is unusual or wrong."""
 
+    def __init__(self, node: shapes.Type, use: Use) -> None:
+        super().__init__(node, use)
+        self._tree = node
+        self._skips = 0
+        """How many further values are decoded without a draft. Unusual values come in runs, as in an old table."""
+
     def decode(self, data: Any) -> Any:
         parse, finish = self._reader
-        if parse is not None:
+        if self._skips > 0:
+            self._skips -= 1
+        elif parse is not None:
             try:
                 return parse(data) if finish is None else finish(parse(data))
             except _ERRORS:
-                pass
+                self._skips = _SKIPS_AFTER_FAILURE
         return self._decode_parts(data)
+
+    @cached_property
+    def draft(self) -> _Draft:
+        # After a draft has failed, its parts are decoded again. The user's code must not notice that.
+        draft = None if _runs_user_code(self._tree) else self._make_draft()
+        return draft or _Draft(Raw, self._decode_parts)
 
     def _decode_parts(self, data: Any) -> Any:
         """Decode each part with its own codec, and name the place of an error."""
@@ -889,9 +904,7 @@ class _Record(_Compound):
             )
 
     def _make_draft(self) -> _Draft | None:
-        if (
-            self._cls is dict or self._undoes_hook
-        ):  # the order of the keys, or the bytes of the fields, are needed
+        if self._cls is dict:  # a struct would lose the order of the keys
             return None
         struct, steps, build = self._draft_struct(), self._draft_steps(), self._build
 
@@ -995,17 +1008,20 @@ class _Model(_Record):
         self._private = [_Field(field, field.name, use) for field in node.private]
         self._extra = None if node.extra is None else codec_of(node.extra, use)
         self._new, self._field_names = self._cls.__new__, frozenset(self._by_name)
+        # Like `vars`, but without the hook by which a state notices that the user's code reads `__dict__`.
+        first = next(base for base in reversed(self._cls.__mro__) if "__dict__" in vars(base))
+        self._members_of = vars(first)["__dict__"].__get__
         self._has_post_init = bool(self._cls.__pydantic_post_init__)
-        self._has_usual_state = is_of_pydantic(self._cls.__setstate__) and not is_root_model(self._cls)
+        self._has_usual_state = has_usual_state(self._cls)
 
     def plain(self, value: Any) -> Any:
-        if type(value) is not self._cls:
-            if self.use.takes_fields and not isinstance(value, self._cls):
-                return self._plain_fields(
-                    {"root": value} if is_root_model(self._cls) else self._fields_in(value)
-                )
+        if type(value) is self._cls:
+            values = self._members_of(value)  # an attribute of a deprecated field would warn
+        elif self.use.takes_fields and not isinstance(value, self._cls):
+            return self._plain_fields({"root": value} if is_root_model(self._cls) else self._fields_in(value))
+        else:
             self._check_other_class(value)
-        values = vars(value)  # an attribute of a deprecated field would warn
+            values = vars(value)
         data = self._plain_declared(values)
         if len(values) > len(data) or self._has_post_init:
             names = {*values, *(getattr(value, "__pydantic_private__", None) or ())}
@@ -1112,6 +1128,24 @@ def _has_hook(node: shapes.Type) -> bool:
         return False
     cls = classes_of(node)[0]
     return hasattr(cls, "__post_init__") or hasattr(cls, "__attrs_post_init__")
+
+
+def _runs_user_code(node: shapes.Type) -> bool:
+    """Return whether decoding a type may call a conversion, hook, validator or default factory of the user."""
+    fields = (*getattr(node, "fields", ()), *getattr(node, "private", ()))
+    factories = (field.default_factory for field in fields if field.default_factory is not NODEFAULT)
+    if not all(isinstance(each, CallerDefault) or is_constant_factory(each) for each in factories):
+        return True
+    cls: Any = getattr(node, "cls", None)
+    cls = get_origin(cls) or cls
+    if isinstance(node, Converted) or _has_hook(node) or hasattr(cls, "__attrs_pre_init__"):
+        return True
+    if any(field.validator for field in getattr(cls, "__attrs_attrs__", ())):
+        return True
+    if not isinstance(node, ModelType):
+        return any(map(_runs_user_code, children(node)))
+    parts = [field.type for field in fields] + ([] if node.extra is None else [node.extra])
+    return not is_of_pydantic(cls.__setstate__) or any(map(_runs_user_code, parts))
 
 
 def _is_other_value(held: Any, sent: Any) -> bool:

@@ -43,6 +43,11 @@ def is_root_model(cls: object) -> bool:
     return bool(getattr(cls, "__pydantic_root_model__", False))
 
 
+def has_usual_state(model: Any) -> bool:
+    """Return whether a model class is unpickled by `BaseModel.__setstate__`, which only sets its four slots."""
+    return is_of_pydantic(model.__setstate__) and not is_root_model(model)
+
+
 def is_pydantic_dataclass(cls: object) -> bool:
     return isinstance(cls, type) and dataclasses.is_dataclass(cls) and "__pydantic_fields__" in vars(cls)
 

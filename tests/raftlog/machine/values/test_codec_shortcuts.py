@@ -3,6 +3,7 @@
 import copy
 import dataclasses
 import datetime as dt
+import re
 from random import Random
 from typing import Annotated, Literal, NamedTuple
 from zoneinfo import ZoneInfo
@@ -124,7 +125,7 @@ def outcome(function, value):
     try:
         return function(value)
     except Exception as error:  # noqa: BLE001 - errors are compared too
-        return f"{type(error).__name__}: {error}"
+        return re.sub(r"at 0x\w*", "", f"{type(error).__name__}: {error}")
 
 
 def outcomes(module, tree, make, seed):
@@ -156,6 +157,7 @@ def generate(seed):
 @pytest.mark.parametrize("seed", range(60))
 def test_the_rules_alone_give_the_same_outcomes(seed, monkeypatch):
     annotation, make = generate(seed)
+    monkeypatch.setattr(codec, "_SKIPS_AFTER_FAILURE", 0)
     fast = outcomes(codec, type_tree(annotation), make, seed)
 
     monkeypatch.setattr(codec._Compound, "_reader", (None, None))
@@ -184,3 +186,21 @@ def test_usual_rows_need_no_call_for_each_field(monkeypatch):
     each = codec.codec_of(type_tree(list[Order]), codec.STATE)
     assert each.decode(each.encode(rows)) == rows
     assert encoded == ["parts"]
+
+
+def test_a_hook_runs_once_if_a_later_field_is_unusual():
+    runs = []
+
+    @dataclasses.dataclass
+    class Hooked:
+        def __post_init__(self):
+            runs.append(1)
+
+    @dataclasses.dataclass
+    class Row:
+        first: Hooked
+        labels: dict[str, set[int]] = None
+
+    each = codec.codec_of(type_tree(Row), codec.STATE)
+    assert each.decode(encode({"first": {}, "labels": None})).labels is None
+    assert runs == [1]
