@@ -5,7 +5,7 @@ The routes `/v1/METHOD`, the console, `raftlog call` and `Log.Call` use this mod
 
 import base64
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import cache, partial
 from typing import Any
 
@@ -21,6 +21,7 @@ from raftlog.machine.as_json.json_form import (
     parse_json,
     read_word,
 )
+from raftlog.machine.as_json.transcoding import transcoder_of
 from raftlog.machine.errors import MachineError, sent_values
 from raftlog.machine.method import Method
 from raftlog.machine.values.conversions import Converted
@@ -58,6 +59,12 @@ class _CheckedArguments(RecordForm):
 def result_form(method: Method[..., ..., Any]) -> Form:
     """Return the JSON form of a method's return value."""
     return form_of(method.call.result_type)
+
+
+@cache
+def result_transcoder(method: Method[..., ..., Any]) -> Callable[[bytes], bytes | None]:
+    """Return a function that converts a method's encoded return value to JSON, or returns None if it cannot."""
+    return transcoder_of(type_tree(method.call.result_type))
 
 
 def read_arguments(method: Method[..., ..., Any], content: bytes) -> tuple[Any, ...]:

@@ -15,7 +15,7 @@ from aiohttp import web
 from raftlog.client.client import reflected_for
 from raftlog.client.methods import run_encoded
 from raftlog.core.ids import GroupId, Index
-from raftlog.machine.as_json.json_calls import error_fields, result_form
+from raftlog.machine.as_json.json_calls import error_fields, result_form, result_transcoder
 from raftlog.machine.as_json.json_form import Form
 from raftlog.machine.builtin.idempotency import key_alias
 from raftlog.machine.call_errors import CallError
@@ -229,9 +229,12 @@ async def form_response(machine: TargetMachine, form: Form, value: object) -> we
 
 def result_json(method: Method[..., ..., Any], result: Result) -> Awaitable[bytes]:
     """Convert an encoded result to its JSON form. Raises like `value_of` and `form_response`."""
-    return thread_if_large(
-        len(result.body), lambda: _encode_form(result_form(method), value_of(method, result))
-    )
+
+    def convert() -> bytes:
+        content = result_transcoder(method)(result.body) if result.kind is Kind.OK else None
+        return content or _encode_form(result_form(method), value_of(method, result))
+
+    return thread_if_large(len(result.body), convert)
 
 
 def _encode_form(form: Form, value: object) -> bytes:

@@ -17,6 +17,7 @@ from raftlog.machine.as_json.json_calls import (
     read_arguments,
     read_words,
     result_form,
+    result_transcoder,
     signature_of,
 )
 from raftlog.machine.builtin.idempotency import FIRST_KEY_ID
@@ -322,8 +323,10 @@ def _reply(
 def _json_reply(method: Method[..., ..., Any], result: Result) -> pb.CallReply:
     """Return the reply with a value, or with a declared error's `type` and `fields`, in the JSON form."""
     if result.kind is Kind.OK:
-        data = result_form(method).write(method.call.decode_result(result.body))
-        return pb.CallReply(outcome=pb.OUTCOME_OK, result_json=msgspec.json.encode(data).decode())
+        content = result_transcoder(method)(result.body) or msgspec.json.encode(
+            result_form(method).write(method.call.decode_result(result.body))
+        )
+        return pb.CallReply(outcome=pb.OUTCOME_OK, result_json=content.decode())
     declared = method.call.decode_error(result.body)
     text = msgspec.json.encode({"type": type(declared).__name__, "fields": error_fields(declared)}).decode()
     return pb.CallReply(outcome=pb.OUTCOME_ERROR, result_json=text, reason=str(declared))
