@@ -142,6 +142,9 @@ class FakeNode:
         self.ahead = 0
         """How far the leader whose answers it passes on is ahead of it."""
 
+    def leader(self, group: GroupId) -> str:
+        return ""
+
     def stands_by(self, group: GroupId) -> bool:
         return False
 
