@@ -54,7 +54,7 @@ class TableReadTracker(ReadTracker):
     Invariants:
 
     - A record covers all that its query has read. It may cover more, which only causes needless runs.
-    - The logs and `_new` are the only objects that the state machine's thread shares with the caller's.
+    - The logs, `_reads` and `_new` are the only objects that the state machine's thread shares with the caller's.
     """
 
     def __init__(self, store: Store) -> None:
@@ -68,6 +68,8 @@ class TableReadTracker(ReadTracker):
         """The readers of each table's rows, by the numbers of their records."""
         self._values: dict[_Value, tuple[object, dict[Hashable, None]]] = {}
         """Each value that was read, with its readers."""
+        self._reads = {name: Reads() for name in store.all_rows}
+        """What the running query has read. Most runs use few tables, and leave the other objects empty."""
         self._is_closed = False
         for rows in store.all_rows.values():
             rows.changed_keys = []
@@ -77,36 +79,42 @@ class TableReadTracker(ReadTracker):
             return query()
         store = self._store
         attributes: dict[str, object] = {}
-        reads: list[tuple[str, Reads]] = []
         try:
             store.read_attributes = attributes
             for name, rows in store.all_rows.items():
-                rows.reads = read = Reads()
-                reads.append((name, read))
+                rows.reads = self._reads[name]
             result = query()
-        finally:
             # An abandoned query must leave the recording and the record of a later run alone.
-            if is_recorded := store.read_attributes is attributes:
-                self._stop_recording()
-        if not is_recorded:
+            if store.read_attributes is attributes:
+                self._new.append((reader, self._take_record(attributes, max_bytes)))
+                store.read_attributes = None
             return result
-        values: dict[_Value, object] = {(False, name): data for name, data in attributes.items()}
+        finally:
+            if store.read_attributes is attributes:
+                self._stop_recording()
+
+    def _take_record(self, attributes: dict[str, object], max_bytes: int) -> _Record | None:
+        """End the recording of rows, and return the record of a run, unless the record is too large."""
+        values: dict[_Value, object] = {}
+        for name, data in attributes.items():
+            values[False, name] = data
         read_sets: list[_ReadSet] = []
         size = 0
-        for name, read in reads:
+        for name, rows in self._store.all_rows.items():
+            read, rows.reads = self._reads[name], None
             if read.key_version is not None:
-                values[True, name] = read.key_version
-            ranges = _distinct_ranges(read) if read.ranges else ()
+                values[True, name], read.key_version = read.key_version, None
+            ranges = _take_ranges(read) if read.ranges else ()
             if read.keys or ranges:
                 read_sets.append(read_set := _read_set(name, tuple(read.keys), ranges))
+                read.keys.clear()
                 size += read_set.size
-        if size > (room := max_bytes - _VALUE_BYTES * len(values)):
-            read_sets = _fitted(read_sets, room)
-            size = sum(read_set.size for read_set in read_sets)
-        size += _VALUE_BYTES * len(values)
-        record = _Record(next(self._numbers), read_sets, values, size)
-        self._new.append((reader, record if size <= max_bytes else None))
-        return result
+        value_bytes = _VALUE_BYTES * len(values)
+        if size + value_bytes > max_bytes:
+            read_sets = _fitted(read_sets, max_bytes - value_bytes)
+            if (size := sum(read_set.size for read_set in read_sets)) + value_bytes > max_bytes:
+                return None
+        return _Record(next(self._numbers), read_sets, values, size + value_bytes)
 
     def tracks(self, reader: Hashable) -> bool:
         if self._new:
@@ -145,13 +153,14 @@ class TableReadTracker(ReadTracker):
 
     def _stop_recording(self) -> None:
         self._store.read_attributes = None
-        for rows in self._store.all_rows.values():
-            rows.reads = None
+        for name, rows in self._store.all_rows.items():
+            rows.reads, self._reads[name] = None, Reads()
 
     def _index_new(self) -> None:
         while self._new:
             reader, record = self._new.popleft()
-            self._remove(reader)
+            if reader in self._records:
+                self._remove(reader)
             if record is None:
                 continue
             self._records[reader] = record
@@ -188,8 +197,10 @@ def _pop_changed_keys(rows: Rows) -> list[bytes] | None:
     return keys
 
 
-def _distinct_ranges(read: Reads) -> tuple[Range, ...]:
-    return tuple({(start, stop): None for start, stop in read.ranges if start < stop})
+def _take_ranges(read: Reads) -> tuple[Range, ...]:
+    """Remove the ranges that were read, and return those that are distinct and not empty."""
+    ranges, read.ranges = read.ranges, []
+    return tuple({(start, stop): None for start, stop in ranges if start < stop})
 
 
 def _read_set(table: str, keys: tuple[bytes, ...], ranges: tuple[Range, ...]) -> _ReadSet:

@@ -49,6 +49,11 @@ class QueryCaller:
         """Return what the node uses in place of `ask` to run this caller's queries, on the state machine's thread."""
         return ask
 
+    def begin_slice(self, now: Callable[[], int], length: int) -> Callable[[], bool]:
+        """Return a function that says after each query whether a time slice is over. Called after `observe`."""
+        until = now() + length
+        return lambda: now() >= until
+
 
 PATIENT_CALLER: Final = QueryCaller()
 

@@ -196,13 +196,13 @@ class Queries:
     def _answer_slice(self, query: _Query, ask: Callable[[int, bytes], Result]) -> None:
         """Run queries until the slice is full. An interrupt may hit anywhere, so each result is appended atomically."""
         # The slice begins here: on a crowded host, this thread may have waited a whole slice for a processor.
-        now = self._clock.monotonic
-        size, until, ask = 0, now() + _SLICE, query.caller.observe(ask)
+        size, ask = 0, query.caller.observe(ask)
+        is_over = query.caller.begin_slice(self._clock.monotonic, _SLICE)
         is_at_limit = len(self._abandoned) >= MAX_ABANDONED
         for machine, body in query.calls:
             result = (self._rejection(machine, body) if is_at_limit else None) or ask(machine, body)
             query.answers.append(result)
-            if (size := size + len(result.body)) > SLICE_BYTES or now() >= until:
+            if (size := size + len(result.body)) > SLICE_BYTES or is_over():
                 return
 
     def _rejection(self, machine: int, body: bytes) -> Result | None:

@@ -26,6 +26,7 @@ from raftlog.machine.typed_machine import method_name_in
 from raftlog.node.applying.queries import QUERY_TIMEOUT, Answer, Answers, WaitingQuery, deliver_answer
 from raftlog.node.calls.watch_budget import WatchBudget
 from raftlog.node.reporting.metrics import GroupCounts
+from raftlog.node.state.apply_queue import APPLY_SLICE
 from raftlog.node.state.replica_state import ReplicaState
 from raftlog.transport.client.frames import Query
 from raftlog.transport.client.watching import NOTHING, POLL_SECONDS, RESULT_KINDS, UNCHANGED, digest_of
@@ -184,6 +185,8 @@ class Watches(QueryCaller):
         self._held_bytes = 0
         """The memory for watches, polls and results. The tracker counts the memory for reads."""
         self._charged_bytes = 0
+        self._ran_until: Micros = 0
+        """When the last query has ended. Within a query's scope, the clock is too costly to read twice."""
         self._swept_at: Micros = 0
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at: Micros = 0
@@ -290,23 +293,28 @@ class Watches(QueryCaller):
         max_bytes = self._budget.memory.room_for_reads()
         # Below this level, a read of Python's clocks would go unnoticed.
         assumes_clock = self._state.applier.versions.level < SANDBOXES_COMMANDS
-        ended_at = monotonic()
+        self._ran_until = monotonic()
 
         def run(machine: int, body: bytes) -> Result:
-            nonlocal ended_at
             if (watch := watches.get(body)) is None:
                 report_clock_reads(None)
-                return ask(machine, body)
+                result, self._ran_until = ask(machine, body), monotonic()
+                return result
             watch.reads_clock = assumes_clock
             report_clock_reads(watch.on_clock_read)
-            began, watch.took = ended_at, QUERY_TIMEOUT  # in case the run is abandoned
+            began, watch.took = self._ran_until, QUERY_TIMEOUT  # in case the run is abandoned
             try:
                 return run_tracked(watch, partial(ask, machine, body), max_bytes)
             finally:
-                ended_at = monotonic()
-                watch.took = ended_at - began
+                self._ran_until = monotonic()
+                watch.took = self._ran_until - began
 
         return run
+
+    def begin_slice(self, now: Callable[[], Micros], length: Micros) -> Callable[[], bool]:
+        # Each slice costs a frame and a read index, so watches get as much time as commands.
+        until = self._ran_until + APPLY_SLICE
+        return lambda: self._ran_until >= until
 
     # -- scheduling
 

@@ -321,9 +321,13 @@ class ClientStream:
             self._answer_polls(received, replies[len(replies) // 2 :], read_position)
         elif not self._presence.has_ended:
             has_room = self._outbox.hold(size := _RESULT_COPIES * size)
+            first, results = replies[0][0].number, list[Result]()
             for poll, result in replies:
-                results = [result if has_room else NO_ROOM]
-                self._answer(received, poll.number, results, read_position)
+                if poll.number != first + len(results):
+                    self._answer(received, first, results, read_position)
+                    first, results = poll.number, []
+                results.append(result if has_room else NO_ROOM)
+            self._answer(received, first, results, read_position)
             if has_room:
                 self._holds.append((results, size))
 

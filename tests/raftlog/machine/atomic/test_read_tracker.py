@@ -142,6 +142,19 @@ def test_a_query_is_not_outdated_by_rows_that_it_has_not_read():
     assert shelf.tracker._records == shelf.tracker._values == {}
 
 
+def test_the_reads_of_a_run_that_raises_do_not_count_for_the_next_run():
+    def read_and_raise():
+        shelf.ask(("get", "a", ""))
+        raise KeyError
+
+    shelf = Watched()
+    with pytest.raises(KeyError):
+        shelf.tracker.run("failed", read_and_raise, ROOMY)
+    shelf.run(("get", "b", ""))
+    assert shelf.change("put", "a") == []
+    assert shelf.change("put", "b") == [("get", "b", "")]
+
+
 def test_a_restore_outdates_every_query():
     shelf, other = Watched(), Watched()
     other.change("put", "a")
