@@ -10,8 +10,11 @@ from raftlog.node.applying.watch_memory import WatchMemory
 
 _COSTLY: Final[Micros] = 2_000
 """The time from which a query waits in the lane for costly queries, where it cannot delay cheap ones."""
-_BUSY_SHARE, _IDLE_SHARE = 8, 2
-"""Each of the two lanes gets the time divided by these numbers: while entries are being applied, and otherwise."""
+_BUSY_SHARES: Final = 1 / 3, 1 / 8
+"""The parts of the time that the cheap and the costly lane get while entries are being applied."""
+_IDLE_SHARE: Final = 1 / 2
+"""The part of the time that each lane gets otherwise."""
+_MATCHING_SHARE: Final = 1 / 8
 _BURST: Final[Micros] = 50_000
 """How far a lane may run ahead of its share."""
 _MATCHING_BURST: Final[Micros] = 1_000_000
@@ -74,7 +77,7 @@ class WatchBudget:
 
     def pay_matching(self, cost: Micros, now: Micros) -> None:
         """Charge for matching that has just ended. The debt is capped, so that watches soon become exact again."""
-        paid_until = max(self._matching_paid_until, now - cost) + cost * _BUSY_SHARE
+        paid_until = max(self._matching_paid_until, now - cost) + round(cost / _MATCHING_SHARE)
         self._matching_paid_until = min(paid_until, now + 2 * _MATCHING_BURST)
 
     def pay(self, lane: bool, cost: Micros, now: Micros) -> None:
@@ -84,5 +87,5 @@ class WatchBudget:
             cost = _BURST
         # A long run keeps entries from being applied, so nothing shows whether writers are waiting.
         is_busy = cost > _RUNAWAY or now - self.changed_at < _BURST + cost
-        share = _BUSY_SHARE if is_busy else _IDLE_SHARE
-        self._paid_until[lane] = max(self._paid_until[lane], now - cost) + cost * share
+        share = _BUSY_SHARES[lane] if is_busy else _IDLE_SHARE
+        self._paid_until[lane] = max(self._paid_until[lane], now - cost) + round(cost / share)

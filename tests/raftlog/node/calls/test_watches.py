@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 from random import Random
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -81,6 +82,55 @@ async def test_costly_watches_leave_time_for_writers_and_cheap_watches(world):
         assert await cheap.get(0.2) == -1
         async with asyncio.timeout(8):
             await asyncio.gather(*costly)
+
+
+@cluster_test(machine=Stock)
+async def test_many_results_share_the_checks_of_the_state_and_of_the_memory(world):
+    def counted(owner, name):
+        return patch.object(owner, name, autospec=True, side_effect=getattr(owner, name))
+
+    items = [f"item-{number}" for number in range(400)]
+    async with client_of(world, "c") as client:
+        opened = [client.watch(Stock.count, item) for item in items]
+        await asyncio.gather(*map(anext, opened))
+        await client.call_many(Stock.put, [(item, count) for count, item in enumerate(items)])
+        with counted(watches.Watches, "refresh") as refresh, counted(watch_memory.Outbox, "hold") as hold:
+            assert await asyncio.gather(*map(anext, opened)) == list(range(len(items)))
+    assert 0 < hold.call_count <= refresh.call_count < len(items) / 10
+
+
+@cluster_test(machine=Stock)
+async def test_results_of_one_frame_reach_their_watchers_in_any_order(world):
+    random, items = Random(1), [f"item-{number}" for number in range(40)]
+    async with client_of(world, "c") as client:
+        opened = [client.watch(Stock.count, item) for item in items]
+        await asyncio.gather(*map(anext, opened))
+        waiting = asyncio.gather(*map(anext, opened))
+        await asyncio.sleep(0.1)
+        changes = random.sample([(item, count) for count, item in enumerate(items)], len(items))
+        await client.call_many(Stock.put, changes)
+        assert await waiting == list(range(len(items)))
+
+
+@cluster_test(machine=Stock)
+async def test_a_nearly_full_node_holds_a_part_of_a_frame(world, monkeypatch):
+    monkeypatch.setattr(watching, "MAX_WATCHES", 3)
+    async with client_of(world, "c") as client:
+        opened = [client.watch(Stock.share, item) for item in "abcde"]
+        results = await asyncio.gather(*map(anext, opened), return_exceptions=True)
+    assert results[:3] == [1, 1, 1]
+    assert [type(result) for result in results[3:]] == [CallFailed, CallFailed]
+
+
+@pytest.mark.parametrize("is_costly, share", [(False, 1 / 3), (True, 1 / 8)])
+def test_a_lane_gets_its_share_of_the_time_during_writes(is_costly, share):
+    budget, spent = watch_budget.WatchBudget(watch_memory.WatchMemory(lambda: 0)), 0
+    for now in range(0, 10_000_000, 1_000):
+        budget.changed_at = now
+        if budget.opens_at(is_costly) <= now:
+            budget.pay(is_costly, 1_000, now + 1_000)
+            spent += 1_000
+    assert spent / now == pytest.approx(share, abs=0.01)
 
 
 @cluster_test(machine=Stock)
