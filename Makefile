@@ -93,7 +93,7 @@ fix: $(STAMP) ## write what check asks for: generated code, lint fixes, format
 	@$(RUN) -m ruff check --quiet --fix-only $(CODE)
 	@$(RUN) -m ruff format $(CODE)
 
-bench: $(STAMP) ## the benchmarks (ARGS are passed on)
+bench: $(STAMP) ## time every feature through every interface (ARGS="tables --against ../before")
 	@$(RUN) -m bench $(ARGS)
 
 docs: $(STAMP) ## the manual as a site with search, at http://127.0.0.1:8400 (ARGS="--port 9000")
