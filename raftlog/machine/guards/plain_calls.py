@@ -4,6 +4,7 @@ import sys
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache, partial
+from itertools import compress
 from types import FrameType
 from typing import Any, Final
 
@@ -23,6 +24,7 @@ from raftlog.machine.tracking.value_tree import copy_tree, nodes_in
 from raftlog.machine.values.cache_costs import CacheCosts
 from raftlog.machine.values.caches import StateCaches
 from raftlog.machine.values.durations import has_durations
+from raftlog.machine.values.object_fields import SCALAR_TYPES
 
 _CONSTRUCTORS: Final = ("__init__", "__post_init__", "__attrs_post_init__")
 _times: dict[int, Micros] = {}
@@ -83,9 +85,14 @@ def _as_received(
         return args, kwargs
     bound = method.__signature__.bind_partial(None, *args, **kwargs)
     sent = {name: bound.arguments[name] for name in call.names if name in bound.arguments}
-    received = zip(call.parameters, received_arguments(method, **sent), strict=True)
-    bound.arguments.update((field.name, value) for field, value in received if not has_durations(field.type))
+    received = zip(call.names, received_arguments(method, **sent), strict=True)
+    bound.arguments.update(compress(received, _lacks_durations(method)))
     return bound.args[1:], bound.kwargs
+
+
+@cache
+def _lacks_durations(method: Method[..., ..., Any]) -> list[bool]:
+    return [not has_durations(field.type) for field in method.call.parameters]
 
 
 def _run_transaction(
@@ -127,7 +134,8 @@ def _call_on_copies(
     kwargs: Mapping[str, Any],
 ) -> Any:
     """Call a method, and keep the caller from sharing nodes with the state. On a cluster, encoding separates them."""
-    args, kwargs = _detached(state, (args, kwargs))
+    if not SCALAR_TYPES.issuperset(map(type, (*args, *kwargs.values()))):
+        args, kwargs = _detached(state, (args, kwargs))
     try:
         return _detached(state, function(machine, *args, **kwargs))
     except MachineError as error:
