@@ -518,7 +518,7 @@ class Client(Calls):
 def client_of_node(address: str, dialer: Dialer) -> Client:
     """Return a client that stays at one node, except for the calls that a split passes on to placed groups."""
     client = Client([address], dialer=dialer, follow=False)
-    client._options = replace(client._options, follow_placed=True)
+    client._options = replace(client._options, follow_placed=True, gathers_calls=True)
     return client
 
 

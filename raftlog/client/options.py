@@ -108,6 +108,8 @@ class EngineOptions:
     """Whether to follow leader hints. If False, the engine connects only to the given addresses."""
     follow_placed: bool = False
     """Whether the engines of placed groups follow leader hints even without `follow`."""
+    gathers_calls: bool = False
+    """Whether to pause after a frame while several calls are in flight, for links whose `send` returns at once."""
     group: GroupId = META_GROUP
     """The Raft group that receives the calls."""
     routing: Routing = Routing.GIVEN

@@ -25,6 +25,8 @@ _SUSPECT_SECONDS = 0.4
 _DIAL_STAGGER = 1 / 4
 """The share of `dial_timeout` after which the next address is dialed as well."""
 _TIMER_SLACK = 0.001
+_GATHER_PASSES, _GATHER_SECONDS = 12, 0.01
+"""The passes of the event loop for which calls gather, about as many as a call takes, and the max time for them."""
 
 _LOST_STATUS = "Internal error from Core"
 """What gRPC reports in place of the node's reason, if a write meets the end of the stream."""
@@ -72,6 +74,9 @@ class LinkUser(Protocol):
         ...
 
     @property
+    def calls_in_flight(self) -> int: ...
+
+    @property
     def has_commands_in_flight(self) -> bool: ...
 
     def unrepeatable_calls(self) -> Sequence[PendingCall]:
@@ -106,6 +111,7 @@ class Connection:
         probes: ProbeStreams | None = None,
         *,
         follows_hints: bool = True,
+        gathers_calls: bool = False,
     ) -> None:
         self._probes = probes
         self._loop = asyncio.get_running_loop()
@@ -114,6 +120,7 @@ class Connection:
         self._dialer = dialer
         self._limits = limits
         self.follows_hints = follows_hints
+        self._gathers_calls = gathers_calls
         self._wakeup = Wakeup()
         self.wake = self._wakeup.set
         """A callback that wakes the send loop. Bound directly to `Wakeup.set`, because it runs for every call."""
@@ -487,6 +494,20 @@ class Connection:
                 await link.send(frame)
             except LinkBroken as error:
                 self._on_broken(error)
+            if self._gathers_calls and self._user.calls_in_flight > 1:
+                await self._gather_calls()
+
+    async def _gather_calls(self) -> None:
+        """Let the event loop run, so that the calls which arrive meanwhile share the next frame.
+
+        A frame of queries costs a heartbeat round and a switch to the state machine's thread. An idle loop makes these
+        passes within microseconds, so calls wait only while there is other work. A timer would delay them in any case.
+        """
+        until = self._loop.time() + _GATHER_SECONDS
+        for _ in range(_GATHER_PASSES):
+            await asyncio.sleep(0)
+            if self._loop.time() >= until:
+                return
 
     def _on_broken(self, error: LinkBroken) -> None:
         self._suspect = self.address, self._loop.time() + _SUSPECT_SECONDS

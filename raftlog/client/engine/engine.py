@@ -123,7 +123,13 @@ class Engine:
         self._expiry = ExpiryTimer(self._loop, self._unresolved_calls, self._expire)
         picker = picker or AddressPicker(addresses, random)
         self.connection = Connection(
-            self, picker, dialer, options.limits, probes, follows_hints=options.follow
+            self,
+            picker,
+            dialer,
+            options.limits,
+            probes,
+            follows_hints=options.follow,
+            gathers_calls=options.gathers_calls,
         )
         self.witnessed_reads = (
             None if probes is None else WitnessedReads(self, self.connection, probes, random)
@@ -559,6 +565,10 @@ class Engine:
     @property
     def has_calls_in_flight(self) -> bool:
         return bool(self._in_flight.calls)
+
+    @property
+    def calls_in_flight(self) -> int:
+        return len(self._in_flight.calls)
 
     @property
     def has_commands_in_flight(self) -> bool:
