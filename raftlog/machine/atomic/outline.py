@@ -31,10 +31,10 @@ class Outline:
     def __init__(self, values: Iterable[Any]) -> None:
         """Outline values without cycles. Raises one of `NO_OUTLINE`."""
         classes = set(map(type, column := list(values)))
-        self._constants = column if all(map(_is_constant, classes)) else None
+        self._constants: list[Any] | None = column if all(map(_is_constant, classes)) else None
         if self._constants is None:
             self._shape, parts, _ = _take_apart(column, classes)
-            self._parts = list(map(Outline, parts))
+            self._parts: list[Outline] = list(map(Outline, parts))
 
     def matches(self, values: Iterable[Any], references: int = 1) -> bool:
         """Return True if as many values as were outlined are unchanged, and nothing else refers to a mutable part.

@@ -101,7 +101,8 @@ def _record_check(node: ObjectType, parts: Sequence[Exact]) -> Callable[[Any], b
     checks = [(at, part.check) for at, part in enumerate(parts) if part.check is not None]
     is_model = isinstance(node, ModelType)
     # The repeated name always gives a tuple. An attribute of a model's deprecated field would warn.
-    read = (itemgetter if is_model else attrgetter)(*names, names[0])
+    getter: Any = itemgetter if is_model else attrgetter
+    read = getter(*names, names[0])
 
     def check_record(value: Any) -> bool:
         try:

@@ -126,7 +126,9 @@ class SweepingTransaction(Transaction):
         if codec.is_constant or codec.has_hooks:
             yield from Transaction.read_ahead(self, table, records)
             return
-        passed, max_size = 0, transaction.SWEEP_BYTES // _RUNS_PER_SWEEP
+        passed, usual_size = 0, transaction.SWEEP_BYTES // _RUNS_PER_SWEEP
+        # Longer runs are faster, unless each sweep must compare the runs that it interrupts.
+        max_size = usual_size * (2 if self.mode is _QUERY else 1)
         while batch := _join(records, min(passed // 4, max_size)):
             keys, stored, size = batch
             if is_free := self.mode is _QUERY and opened.pending is None and self.savepoints is None:
@@ -135,8 +137,10 @@ class SweepingTransaction(Transaction):
                 if self._room < 0:
                     self._make_room()
             # Most loops end early, and long before a sweep.
-            is_long, passed = passed > max_size, passed + size
-            is_new = is_long and opened.slots.keys().isdisjoint(keys) and opened.held.keys().isdisjoint(keys)
+            is_long, passed = passed > usual_size, passed + size
+            is_new = is_long and all(
+                rows.keys().isdisjoint(keys) for rows in (opened.slots, opened.held) if rows
+            )
             if not (is_new and (decoded := _try_decoding(codec, stored))):
                 yield zip(keys, stored, strict=False)
                 continue
@@ -371,7 +375,10 @@ class SweepingTransaction(Transaction):
 
 
 class LosslessTransaction(SweepingTransaction):
-    """A transaction from the feature level `COMMANDS_ARE_ATOMIC` on, which rejects a row that would lose a change."""
+    """A transaction from the feature level `COMMANDS_ARE_ATOMIC` on, which rejects a row that would lose a change.
+
+    Between sweeps, it only estimates the sizes of rows.
+    """
 
     __slots__ = ()
     is_lossless = True
