@@ -71,6 +71,19 @@ class _Reader(FileIO):
         self.close()
 
 
+_readers: Final = weakref.WeakSet[_Reader]()
+
+
+def _close_readers() -> None:
+    """Let a forked child open its own files, because it may replace the descriptors that it has inherited."""
+    for reader in list(_readers):
+        reader.close()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_close_readers)
+
+
 class RecordFile:
     """Bytes that grow until they are sealed. Any thread may use the methods, which raise OSError.
 
@@ -129,7 +142,8 @@ class RecordFile:
         memory = self._memory  # first, because another thread may store the file meanwhile
         if not self.path:
             return bytes(memory[offset : offset + length])
-        reader = self._reader or self._open_reader()
+        if (reader := self._reader) is None or reader.closed:
+            reader = self._open_reader()
         return os.pread(reader.fileno(), length, offset)
 
     def _open_reader(self) -> _Reader:
@@ -138,7 +152,7 @@ class RecordFile:
             while len(_with_readers) >= MAX_READERS:
                 if (oldest := _with_readers.popleft()()) is not None:
                     oldest._reader = None
-        reader = _Reader(self.path)
+        _readers.add(reader := _Reader(self.path))
         _with_readers.append(weakref.ref(self))
         self._reader = reader
         return reader

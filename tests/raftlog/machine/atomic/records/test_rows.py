@@ -270,3 +270,19 @@ def test_only_a_few_files_stay_open_and_none_after_its_removal(tmp_path, monkeyp
     for descriptor in descriptors:
         with pytest.raises(OSError, match="Bad file descriptor"):
             os.fstat(descriptor)
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_a_fork_reads_its_files_after_closing_what_it_has_inherited(tmp_path):
+    file = record_file.RecordFile.begin(tmp_path, b"a")
+    assert file.read(0, 1) == b"a"
+    descriptor = file._reader.fileno()
+    if not (child := os.fork()):
+        code = 1
+        try:
+            os.closerange(descriptor, descriptor + 1)
+            code = int(file.read(0, 1) != b"a")
+        finally:
+            os._exit(code)
+    assert os.waitpid(child, 0)[1] == 0
+    assert file.read(0, 1) == b"a"
