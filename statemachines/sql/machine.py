@@ -461,7 +461,8 @@ class Sql(LinkedTables):
 
     def explain_slow_command(self, command: bytes) -> str:
         """Return the query plans of a command's first statements, preferring plans with a full scan."""
-        call = self._commands.decode(command)
+        commit = decode_call(command, with_rows=False)
+        call = commit if isinstance(commit, Commit) else self._commands.decode(command)
         statements = getattr(call, "statements", None) or getattr(call, "steps", None) or [call]
         texts = dict.fromkeys(
             statement.sql for statement in statements if isinstance(getattr(statement, "sql", None), str)
