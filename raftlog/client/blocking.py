@@ -281,6 +281,7 @@ class BlockingClient(BlockingCalls):
         start: Position | Now = BEGINNING,
         prefix: str = "",
         until: Callable[[], object] | None = None,
+        prefer_leader: bool = False,
     ) -> BlockingSubscription[EventT]:
         """Subscribe to events, like `Client.subscribe`. `start=NOW` means the moment of this call.
 
@@ -297,7 +298,9 @@ class BlockingClient(BlockingCalls):
 
         async def enter() -> Subscription[EventT]:
             awaited = None if until is None else poll_until(until)
-            return await client.subscribe(*kinds, start=start, prefix=prefix, until=awaited).__aenter__()
+            return await client.subscribe(
+                *kinds, start=start, prefix=prefix, until=awaited, prefer_leader=prefer_leader
+            ).__aenter__()
 
         return BlockingSubscription(run, run(enter()))
 

@@ -370,6 +370,7 @@ class Client(Calls):
         start: Position | Now = BEGINNING,
         prefix: str = "",
         until: Awaitable[object] | None = None,
+        prefer_leader: bool = False,
     ) -> Subscription[E]:
         """Subscribe to the events of the given classes (`raftlog docs events`).
 
@@ -384,6 +385,8 @@ class Client(Calls):
             prefix: deliver only events whose keys start with this prefix.
             until: an awaitable, such as `disconnected(socket)`, whose completion ends the subscription. A coroutine
                 starts at the first wait for an event, and is cancelled if the subscription ends first.
+            prefer_leader: try the node that serves this client's calls first, which is usually the leader. A follower
+                can deliver an event a heartbeat later. This needs a `start` from `call_with_position`.
 
         Example:
             async for sold in client.subscribe(Sold):
@@ -406,6 +409,7 @@ class Client(Calls):
             group=self._name if self._name or self._options.routing else self._options.group,
             cluster_id=self._options.cluster_id,
             follow=self._options.follow,
+            first_address=router.address_for(start) if prefer_leader and isinstance(start, Position) else "",
             abandon=root._abandon,
             find_end=partial(self._end_of_events, router),
             until=until,

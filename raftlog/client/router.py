@@ -370,6 +370,11 @@ class Router:
         oldest = [engine.group, *self._topology.ancestors(engine.group)][-1]
         engine.join_family(self._families.setdefault(oldest, SessionFamily(asyncio.get_running_loop())))
 
+    def address_for(self, position: Position) -> str:
+        """Return the address that serves the calls for a position's group, or "" if there is no connection."""
+        running = self._engines.get(group_of_history(position.history))
+        return running[0].address if running and running[0].is_connected else ""
+
     def started_engine(self, name: str, method: Call | None = None, body: bytes = b"") -> Engine | None:
         """Return the engine of the named state machine, by default the first, or None if it has not started.
 

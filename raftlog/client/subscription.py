@@ -109,6 +109,7 @@ class Subscription[E: AnyEvent]:
         group: GroupId | str,
         cluster_id: ClusterId,
         follow: bool = False,
+        first_address: str = "",
         abandon: Callable[[Link], None] = lambda link: None,
         find_end: Callable[[Sequence[str]], Awaitable[tuple[ClusterId, GroupId, Position]]] | None = None,
         until: Awaitable[object] | None = None,
@@ -121,6 +122,7 @@ class Subscription[E: AnyEvent]:
 
         Args:
             group: a group id, the name of a state machine, or "" for the state machine that emits `kinds`.
+            first_address: the node to try first, or "" for a random node.
             abandon: schedules closing a link, from any thread.
             find_end: returns the current end of the event stream. Required for `start=NOW`.
             tasks: the task group in which `until` is awaited, and in which shards are read.
@@ -137,6 +139,8 @@ class Subscription[E: AnyEvent]:
         self._dialer = dialer
         self._nodes = frozenset(addresses)
         self._addresses = AddressPicker(addresses, random)
+        if first_address:
+            self._addresses.set_leader_hint(first_address)
         # Which events to deliver.
         self._decoders: Mapping[str, Callable[[bytes], E]] = {
             kind.__name__: lenient_decoder(kind) for kind in kinds

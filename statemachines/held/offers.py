@@ -91,7 +91,8 @@ class Offers:
             return False
 
     async def _read(self, start: Position) -> None:
-        wakeups = Wakeups(self._client, Offered, prefix=self._prefix, start=start)
+        # While all clients wait, no further entry tells a follower that the release is committed.
+        wakeups = Wakeups(self._client, Offered, prefix=self._prefix, start=start, prefer_leader=True)
         try:
             while wakeups.is_subscribed:
                 if (offers := await wakeups.receive()) is None:

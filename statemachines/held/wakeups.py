@@ -14,10 +14,13 @@ POLL_SECONDS = 0.5
 class Wakeups[E: Offered | HolderChanged]:
     """A subscription to one kind of lock event. The events are only hints: missing one just causes delay."""
 
-    def __init__(self, client: Client, kind: type[E], *, prefix: str, start: Position) -> None:
+    def __init__(
+        self, client: Client, kind: type[E], *, prefix: str, start: Position, prefer_leader: bool = False
+    ) -> None:
         self._client = client
         self._kind = kind
         self._prefix = prefix
+        self._prefers_leader = prefer_leader
         self._events = self._subscribe(start)
 
     @property
@@ -47,4 +50,6 @@ class Wakeups[E: Offered | HolderChanged]:
     def _subscribe(self, start: Position) -> Subscription[E] | None:
         if not hasattr(self._client, "subscribe"):  # what `Client.options` returns
             return None
-        return self._client.subscribe(self._kind, start=start, prefix=self._prefix)
+        return self._client.subscribe(
+            self._kind, start=start, prefix=self._prefix, prefer_leader=self._prefers_leader
+        )

@@ -7,7 +7,7 @@ from raftlog import Client, Subscription
 from statemachines.held import held, offers
 from statemachines.held.offers import LINGER_SECONDS, Offers
 from tests.statemachines.held.test_block import enter, locks_test, now, until_waiting
-from tests.support.cluster import SimulatedCluster, client_of
+from tests.support.cluster import SimulatedCluster, client_of, leader_of
 
 
 class Recording:
@@ -85,6 +85,18 @@ async def test_waiters_poll_after_the_subscription_ends_and_a_new_waiter_subscri
             waiters = await queue_up(ann, bob, 2)
         await assert_served_in_order_at_once(waiters)
         assert len(bob.subscriptions) == 2
+
+
+@locks_test
+async def test_offers_come_from_the_leader(world: SimulatedCluster) -> None:
+    async with client_of(world, "ann") as ann:
+        clients = [Recording(ann) for _ in range(8)]
+        async with held(ann, "a"):
+            waiters = [asyncio.create_task(enter(client)) for client in clients]
+            await until_waiting(ann, len(clients))
+        await asyncio.gather(*waiters)
+        hosts = {client.subscriptions[0]._address.partition(":")[0] for client in clients}
+        assert hosts == {leader_of(world).name}
 
 
 async def test_holder_names_stay_unique_and_keep_their_prefix_when_the_counter_wraps(monkeypatch) -> None:
