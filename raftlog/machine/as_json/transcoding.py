@@ -7,7 +7,6 @@ This module only recognizes such types and values. `json_form` defines the JSON 
 import datetime as dt
 import sys
 from collections.abc import Callable, Iterator, Mapping
-from enum import Enum
 from typing import Annotated, Any, Final, Literal
 from uuid import UUID
 
@@ -82,9 +81,7 @@ def _stand_in(node: shapes.Type) -> Any:
         case shapes.LiteralType(values=values) if classes_of(node) == (str,):
             generic = Literal
             return generic[values]
-        case shapes.EnumType(cls=cls) if issubclass(cls, Enum) and {type(each.value) for each in cls} == {
-            str
-        }:
+        case shapes.EnumType(cls=cls) if {type(each.value) for each in cls} == {str}:
             generic = Literal
             return generic[tuple(each.value for each in cls)]
         case _:

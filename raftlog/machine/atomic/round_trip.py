@@ -62,7 +62,7 @@ def exact_values(node: shapes.Type) -> Exact | None:
             return Exact(classes, parts[0].check or parts[1].check)
         case shapes.ListType() | shapes.VarTupleType():
             return Exact(classes, parts[0].includes_all)
-        case shapes.DictType() if parts[0].classes in ({str}, {int}):
+        case shapes.DictType() if parts[0].classes in (frozenset([str]), frozenset([int])):
             keys, items = parts
             return Exact(
                 classes, lambda value: keys.includes_all(value) and items.includes_all(value.values())
