@@ -380,7 +380,11 @@ class Machine(StateMachine):
 
     def query(self, query: bytes) -> Result:
         if self._raftlog_plan is not None and (state := idle_state(self)) is not None:
-            return state.query(self, Machine.query, query)
+            return state.query(self, Machine._raftlog_query, query)
+        return self._raftlog_query(query)
+
+    def _raftlog_query(self, query: bytes) -> Result:
+        """Do the work of `query`, without beginning a transaction."""
         table = self._queries
         try:
             call = table.decode(query)

@@ -7,7 +7,7 @@ import dataclasses
 import inspect
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, suppress
-from functools import cached_property, wraps
+from functools import cached_property, partial, wraps
 from pathlib import Path
 from typing import Any, Final
 
@@ -81,7 +81,7 @@ def make_atomic(
         if not is_query and any(index.is_unique for index in declared.values()):
             method.add_error(UniqueViolation)
     _wrap(cls, "apply", _as_apply)
-    _wrap(cls, "query", _as_query)
+    _wrap(cls, "query", partial(_as_query, root))
     for name in _HOOKS:
         if inspect.isfunction(hook := getattr(cls, name, None)) and hook is not getattr(root, name, None):
             _wrap(cls, name, lambda hook: _as_call(hook, Mode.COMMAND))
@@ -205,7 +205,10 @@ def _as_apply(apply: Callable[..., Result]) -> Callable[..., Result]:
     return atomic_apply
 
 
-def _as_query(query: Callable[..., Result]) -> Callable[..., Result]:
+def _as_query(root: Any, query: Callable[..., Result]) -> Callable[..., Result]:
+    if query is root.query:  # it would only find the transaction that has begun here
+        query = root._raftlog_query
+
     def atomic_query(self: Any, body: bytes) -> Result:
         if (state := idle_state(self)) is not None:
             return state.query(self, query_store, body)

@@ -111,9 +111,12 @@ class _Active(threading.local):
 active: Final = _Active()
 _RUN: Final = Scope.run.__code__
 _IMPLEMENTATION: Final = frozenset(
-    f"{__package__}.{name}" for name in ("scope", "clocks", "randomness", "effects")
+    (
+        "raftlog.util.clock",
+        *(f"{__package__}.{name}" for name in ("scope", "clocks", "randomness", "effects")),
+    )
 )
-"""The modules that need the original functions to implement their replacements."""
+"""The modules that need the original functions: to implement their replacements, or to time each call of a node."""
 
 
 def run_outside[R](work: Callable[..., R], /, *args: Any) -> R:

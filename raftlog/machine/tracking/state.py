@@ -226,7 +226,8 @@ class TrackedState:
             running.state = outer
             # If this query was abandoned, another call may be running.
             if self._call is sys._getframe():
-                self.end_query(machine)
+                self._roll_back(machine)
+                self._call = None
 
     def end_query(self, machine: Any) -> None:
         """Undo the changes of the running query, if there is one. Also for a query that was interrupted or is stuck."""
@@ -339,7 +340,8 @@ class TrackedState:
             self._new_values = None
 
     def _roll_back(self, machine: Any) -> None:
-        self._end_savepoints()
+        if self._new_values is not None:
+            self._end_savepoints()
         self.vetoes.clear()
         if self.log.writes or self.log.disordered:
             self.log.undo()

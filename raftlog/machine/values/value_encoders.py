@@ -7,7 +7,7 @@ so a datetime outside UTC is sent as text.
 import datetime as dt
 from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum
-from functools import partial
+from functools import lru_cache, partial
 from itertools import chain
 from operator import attrgetter, itemgetter, methodcaller
 from typing import Any, Final
@@ -144,7 +144,7 @@ def _probe_of(node: shapes.Type) -> _Probe | None:
     probes = [_probe_of(child) for child in children(node)]
     if isinstance(node, shapes.UnionType):
         members = list(zip(map(classes_of, node.types), probes, strict=True))
-        return partial(_in_union, members) if any(probes) else None
+        return _union_probe(members) if any(probes) else None
     selectors = zip(_selectors(node), probes, strict=True)
     parts = [(select, probe) for select, probe in selectors if probe is not None]
     is_array = isinstance(node, shapes.CollectionType | shapes.TupleType)
@@ -196,15 +196,20 @@ def _items_named(name: str, dicts: Sequence[Any]) -> Iterable[Any]:
     return (each[name] for each in dicts if name in each)
 
 
-def _in_union(members: Sequence[tuple[tuple[type, ...], _Probe | None]], values: Sequence[Any]) -> _Work:
-    by_class: dict[type, list[Any]] = {}
-    for value in values:
-        if type(value) not in SCALAR_TYPES:
-            by_class.setdefault(type(value), []).append(value)
-    work = _Work.NOTHING
-    for cls, alike in by_class.items():
-        if not (fitting := [probe for classes, probe in members if issubclass(cls, classes)]):
-            return _Work.COPY
-        for probe in filter(None, fitting):
-            work = max(work, probe(alike))
-    return work
+def _union_probe(members: Sequence[tuple[tuple[type, ...], _Probe | None]]) -> _Probe:
+    """Return the probe of a union, given the classes and the probe of each member."""
+
+    @lru_cache
+    def probes_for(cls: type) -> list[_Probe]:
+        fitting = [probe for classes, probe in members if issubclass(cls, classes)]
+        return [probe for probe in fitting if probe] if fitting else [lambda values: _Work.COPY]
+
+    def probe_members(values: Sequence[Any]) -> _Work:
+        work, classes = _Work.NOTHING, set(map(type, values))
+        for cls in classes - SCALAR_TYPES:
+            alike = values if len(classes) == 1 else [value for value in values if type(value) is cls]
+            for probe in probes_for(cls):
+                work = max(work, probe(alike))
+        return work
+
+    return probe_members

@@ -32,8 +32,8 @@ LONG_QUERY_TIMEOUT: Final[Micros] = 900_000_000
 MAX_ABANDONED: Final = 8
 """The number of abandoned threads at which calls of the methods that are stuck in them are rejected."""
 
-_SLICE: Final[Micros] = 2_000
-"""The time after which no further query of a batch is started."""
+_SLICE: Final[Micros] = 4_000
+"""The time after which no further query of a batch is started. A split batch splits its callers' next frames too."""
 SLICE_BYTES: Final = 256 << 10
 """The size of results after which no further query of a batch is started."""
 
