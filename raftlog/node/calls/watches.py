@@ -37,8 +37,11 @@ _SWEEP_TIME: Final[Micros] = 100_000
 _CLOCK_INTERVAL: Final[Micros] = 250_000
 """How long the result of a query that has read a clock serves its watchers."""
 _TIMER_RESOLUTION: Final[Micros] = 1_000
-_BATCH_COST: Final[Micros] = 300
-"""The estimated time for the frames of a batch, and for the read index of the next polls."""
+_BATCH_COST: Final[Micros] = 2_500
+"""The charge for the frames of a batch and for the read index of the next polls, on all nodes and the client.
+
+With a lower charge, each entry is followed by a small batch, and writers lose half of their rate to these fixed costs.
+"""
 _DELIVERY_COST: Final[Micros] = 10
 """The estimated time of sending a result and of receiving the next poll."""
 _BYTES_PER_MICROSECOND: Final = 500
