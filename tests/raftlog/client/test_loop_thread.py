@@ -3,6 +3,7 @@
 import asyncio
 import sys
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -238,6 +239,26 @@ async def test_a_caller_that_does_not_resume_only_delays_other_calls() -> None:
 
     inbox.submit(_Call(work()))
     await started.wait()
+
+
+@pytest.mark.parametrize("seed", range(10))
+async def test_every_call_starts_whichever_callers_resume(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftlog.client.loop_thread._GATHER_SECONDS", 0)
+    random, inbox, waiting = Random(seed), _Inbox(asyncio.get_running_loop()), []
+    for _ in range(100):
+        calls = [_Call(asyncio.sleep(0)) for _ in range(random.randrange(4))]
+        for call in calls:
+            inbox.submit(call)
+        waiting += calls
+        # Stop at the pass in which the last call ends, so that the next calls find its caller waking.
+        for _ in range(20):
+            if all(call.done.is_set for call in calls):
+                break
+            await asyncio.sleep(0)
+        assert all(call.done.is_set for call in calls)
+        random.shuffle(waiting)
+        for _ in range(random.randint(0, len(waiting))):
+            inbox.on_resumed(waiting.pop())
 
 
 async def test_a_call_that_is_cancelled_in_the_inbox_never_runs(monkeypatch: pytest.MonkeyPatch) -> None:

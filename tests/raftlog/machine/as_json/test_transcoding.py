@@ -101,6 +101,19 @@ def test_the_json_is_that_of_the_form(seed, unusual):
             assert text == msgspec.json.encode(form_of(annotation).write(codec.decode(body))), annotation
 
 
+@pytest.mark.parametrize("custom", range(len(CUSTOMS)))
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_each_customization_holds_for_each_type_of_field(custom, is_nested):
+    for annotation, values in PLAIN:
+        body = {"__annotations__": {"a": annotation}, "__module__": __name__} | CUSTOMS[custom]()
+        value = type(pydantic.BaseModel)("Row", (pydantic.BaseModel,), body)(a=values[0])
+        if is_nested:
+            value = pydantic.create_model("Page", rows=list[type(value)])(rows=[value])
+        codec = codec_of(tree := type_tree(type(value)), RESULTS)
+        expected = msgspec.json.encode(form_of(type(value)).write(codec.decode(data := codec.encode(value))))
+        assert transcoder_of(tree)(data) in (None, expected), annotation
+
+
 def test_a_wrapper_is_not_read_as_a_field():
     class Box(pydantic.BaseModel):
         value: dict[str, dict[str, int]]

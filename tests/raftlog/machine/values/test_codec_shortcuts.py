@@ -166,6 +166,26 @@ def test_the_rules_alone_give_the_same_outcomes(seed, monkeypatch):
     assert fast == outcomes(codec, type_tree(annotation), make, seed)
 
 
+@dataclasses.dataclass(frozen=True)
+class Point:
+    x: int
+
+
+@pytest.mark.parametrize("container", [list, tuple, frozenset, dict])
+@pytest.mark.parametrize(
+    "item, make", [(int, int), (Point, Point), (tuple[Point, int], lambda x: (Point(x), x))]
+)
+def test_a_draft_keeps_the_length_limits_of_every_container(container, item, make):
+    annotation = container[{tuple: (item, ...), dict: (int, item)}.get(container, item)]
+    limited = Annotated[annotation, msgspec.Meta(min_length=1, max_length=2)]
+    for length in range(4):
+        items = [make(number) for number in range(length)]
+        value = dict(enumerate(items)) if container is dict else container(items)
+        data = codec.codec_of(type_tree(annotation), codec.ARGUMENTS).encode(value)
+        found = outcome(codec.codec_of(type_tree(limited), codec.ARGUMENTS).decode, data)
+        assert found == value if length in (1, 2) else "length" in found, length
+
+
 def test_usual_rows_need_no_call_for_each_field(monkeypatch):
     class Part(pydantic.BaseModel):
         name: str

@@ -2,6 +2,7 @@
 
 import datetime as dt
 from dataclasses import dataclass
+from itertools import permutations
 from random import Random
 from typing import Any, NamedTuple, TypedDict
 from zoneinfo import ZoneInfo
@@ -94,6 +95,15 @@ class Hidden:
 )
 def test_a_datetime_keeps_its_offset_wherever_it_stands(annotation, value):
     assert exact(arrived(annotation, value)) == exact(value)
+
+
+@pytest.mark.parametrize("special", range(3))
+def test_any_member_of_a_union_may_have_the_only_offset(special):
+    members = [lambda at: at, Slot, lambda at: [at]]
+    value = [make(LIMA if number == special else PLAN["a"]) for number, make in enumerate(members)]
+    for ordered in permutations([*value, None]):
+        found = arrived(list[dt.datetime | Slot | list[dt.datetime] | None], list(ordered))
+        assert exact(found) == exact(list(ordered))
 
 
 def test_a_value_of_another_type_keeps_its_offsets_and_a_fixed_order():

@@ -20,6 +20,7 @@ from raftlog.transport.client import watching
 from raftlog.transport.client.frames import PROTOCOL_VERSION, ClientFrame, encode_client_frame
 from raftlog.transport.client.link import LinkBroken
 from statemachines.kv import KeyValue
+from statemachines.topics import Topics
 from tests.raftlog.server.access import support as access
 from tests.raftlog.server.services.memory_link import MemoryConnection
 from tests.support.cluster import client_of, cluster_test, follower_of, leader_of
@@ -389,3 +390,25 @@ async def test_a_watcher_who_loses_the_role_gets_no_further_result(tmp_path):
             await waiting
         text = await stream.text()
         assert (text.count('"result"'), "event: failed" in text, "forbidden" in text) == (1, True, True), text
+
+
+@pytest.mark.real
+@pytest.mark.medium
+async def test_each_result_of_a_batch_needs_its_own_role(tmp_path):
+    names, allowed = "abcdef", "ade"
+    async with (
+        access.guarded(tmp_path) as server,
+        access.client_of(server, tmp_path, "admin") as admin,
+        access.client_of(server, tmp_path, "broker") as broker,
+    ):
+        opened = [broker.machine("topics").watch(Topics.topics, [name]) for name in names]
+        await asyncio.gather(*map(anext, opened))
+        waiting = asyncio.gather(*map(anext, opened), return_exceptions=True)
+        await until(lambda: sum(each.counts.watches for each in server.node.replicas.values()) == len(names))
+        access.change_list(server, tmp_path, broker=[f"read:topics/{name}" for name in allowed])
+        await admin.machine("topics").call_many(Topics.create, [(name, 1, {}) for name in names])
+        for name, result in zip(names, await waiting, strict=True):
+            if name in allowed:
+                assert not isinstance(result, Exception), result
+            else:
+                assert "needs the role" in str(result), (name, result)
