@@ -81,6 +81,12 @@ class SqlMachine(Machine):
     large. If the command then stops all nodes, linearizable reads fail until space returns. A node that has rolled
     the command back still answers local reads, unless earlier commands of the same log entry have run.
 
+    The leader runs each command twice while it has less free space than 2 GiB plus twice the database. It cannot
+    foresee a follower's smaller disk or a migration. A timer whose command does not fit waits for space.
+
+    SQLite may use a third of the memory of the host or container, and at least 512 MiB. A query that needs more fails.
+    A command that needs more stops its database from applying, until you add memory or run `raftlog skip`.
+
     Slow queries outside a write transaction run in the background, and stop when their client has gone. Besides
     `max_query_temp_bytes`, a query stops when its temporary files exceed 4 MiB and the disk is down to a sixteenth of
     the space that was free at its start. Outside Linux, all disk space that disappears during the query counts.

@@ -9,7 +9,8 @@ The parameters `timeout` (at most 60 seconds), `freshness`, `redirect`, `queue`,
 
 With sqlalchemy-rqlite, SQLAlchemy 2.1 cannot read `DATE`, `TIME`, `TIMESTAMP` and `JSON` columns, but `DateTime`
 works. For reflection and Alembic, set `engine.dialect._get_server_version_info = lambda connection: (3, 40)` before
-you connect. pyrqlite's rollback undoes nothing, and only a unique key prevents its duplicates.
+you connect. pyrqlite commits each statement separately, so its rollback undoes nothing. It also resends a statement
+when the connection breaks, and only a unique key prevents those duplicates, so prefer raftlog's own drivers.
 
 These details differ from rqlite, in addition to those that `raftlog docs sql-drivers#rqlite` lists:
 

@@ -139,6 +139,8 @@ def follow_command(
     the nodes' clocks. If a step begins in a gap, the first moment after the gap is kept. --dry-run previews --keep
     without contacting the cluster.
 
+    The warning about a gap remains until you put its files back, or its range expires or is forgotten.
+
     The newest state is always kept, and steps of a day fall on midnight UTC. A shorter --snapshot-every makes recovery
     faster and the archive larger. If you archive with --once, also run it after each deployment: a node keeps only its
     last two snapshots and five versions of the code.

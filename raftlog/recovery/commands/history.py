@@ -87,6 +87,8 @@ def list_command(
 ) -> None:
     """List the commands in a time range, one line or JSON document each, for one state machine or all.
 
+    To show the results of a sharded state machine, the command holds all shards in memory. --no-answers avoids that.
+
     A command that a client retried may appear twice, but only the first was applied. `machine add` may appear once
     per node, because every node proposes the state machines of its --machine flags; the repeats change nothing.
 

@@ -111,6 +111,10 @@ def command(
     --json lists them as `objections`. If one is intended, or a correct command only fails when it is repeated, name
     its method with --accept-finding.
 
+    The split waits, without pausing calls, while a parent is moving, lacks disk space, has a handler that is behind,
+    or runs on a node with the wrong class. Handlers finish a parent's events before the seal, which can lengthen the
+    pause by 2 seconds.
+
     A parent serves again, and is tried again, if no majority has divided it after 20 election timeouts, plus a
     second per megabyte and per 2,000 rows of tables. A node that returns or joins with another `shard_by` does not
     run the new shards, and `raftlog status` says why.

@@ -35,6 +35,10 @@ def spread(raftlog: Invocation, shards: int, replicas: int | None) -> None:
     topic's replication.factor cannot exceed --replicas, and with fewer than 3 replicas, one broken network link can
     stop a group's partitions.
 
+    The topics state machine passes its decisions to the record groups as instructions. `raftlog status` shows the age
+    of undelivered instructions, which is normally below a second. If that age grows, a record group lacks a majority.
+    Transactions that include its partitions then wait, and so do consumers that fetch their committed offsets.
+
     In an archive, each record group has its own log, such as `topics.2`. Listing, leaving out and forgetting `topics`
     include these logs, but queries, searches and replays use a record group only if you name it. A restore moves each
     group to the nearest state that matches `topics`, unless its moment names a command of that group. --without
