@@ -105,9 +105,10 @@ def mutants(
 
     A mutant is killed when one of its listed oracles fires on a seed that passes without the bug.
 
-    Exit code 0 requires that all safety, durability and harness mutants are killed, that the first two classes take
-    a median of at most 50 seeds, and that nine in ten liveness mutants are killed. Exit code 1: a requirement is
-    missed, or a seed fails without a bug. Exit code 3: there is no table, or a mutant does not match the code.
+    Exit code 0 requires that all safety, durability, harness and checker mutants are killed, that the first two
+    classes take a median of at most 50 seeds, and that nine in ten liveness mutants are killed. Every starred trap
+    needs a mutant, unless its feature does not exist or it cannot happen. Exit code 1: a requirement is missed, or a
+    seed fails without a bug. Exit code 3: there is no table, or a mutant does not match the code.
     """
     reject_reserved_seed(first_seed + max(seeds, harness_seeds) - 1, False)
     try:

@@ -1,4 +1,9 @@
-"""The `Offload` port for simulations, which runs work directly in the event loop instead of on worker threads."""
+"""The `Offload` port for simulations, which runs work directly in the event loop instead of on worker threads.
+
+A simulated node has the background threads of a real node as locks: a worker, and a second thread for the producer of
+a stream that the worker consumes. A stream occupies the worker until it ends, so a job that waits for its own thread
+hangs here too.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable

@@ -3,6 +3,8 @@
 A single sample says little, because a storm or a large request needs resources for a while. A leak raises the
 *floor*, the lowest value in a window of time, in every window. A cache or a thread pool that fills up raises the
 floor once, and then stays level.
+
+The rehearsal samples each process once a second, and checks each program's longest-lived process.
 """
 
 from collections.abc import Sequence

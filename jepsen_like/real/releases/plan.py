@@ -1,4 +1,9 @@
-"""The seeded plan of a rehearsal: what each release changes, how it goes out, and when nodes are killed."""
+"""The seeded plan of a rehearsal: what each release changes, how it goes out, and when nodes are killed.
+
+A rename puts `RenamedFrom` on one or more `Place`s, and the next release may go back. A changed setting always gets a
+new `--release`, and other releases seldom do. The client is upgraded before or after the nodes, but always before a
+result loses a field. During other renames, clients of both releases run.
+"""
 
 from collections.abc import Iterator, Sequence
 from random import Random

@@ -1,4 +1,9 @@
-"""The operator of a rehearsal, who deploys as the manual says, and otherwise only does what `raftlog status` says."""
+"""The operator of a rehearsal, who deploys as the manual says, and otherwise only does what `raftlog status` says.
+
+The operator acknowledges dropped values with `raftlog dismiss`. After a kill, the operator also acknowledges an
+unverified state, whose data the model checks, and starts the previous release on the nodes that the status names, and
+then continues node by node. The operator never accepts a lost result.
+"""
 
 import asyncio
 import os

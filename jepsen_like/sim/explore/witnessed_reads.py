@@ -4,6 +4,9 @@ Neither a probe nor the leader's step changes a node, so they need no actions. I
 response that a node could have given along the path. A stale read exists exactly if a leader's index and all its
 confirmations were each available at some moment after a higher index had been committed. That covers every start of a
 read, and every order and delay of its steps.
+
+In every state, the explorer probes each node, and asks each leader with every list of witnesses that is shorter than
+the cluster. The lists include learners, repeated nodes and the leader.
 """
 
 from collections.abc import Sequence

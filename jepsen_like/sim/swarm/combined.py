@@ -1,4 +1,8 @@
-"""Generates the node-tier plans from `FIRST_COMBINED_SEED` on: a small cluster, a few faults, and some `FEATURES`."""
+"""Generates the node-tier plans from `FIRST_COMBINED_SEED` on: a small cluster, a few faults, and some `FEATURES`.
+
+Every run has the journals' clients and oracles, as the runs with splits do. The journals are also the state machine
+with the handler, the timers and the history. A run with topics has a Kafka front end on every node.
+"""
 
 import dataclasses
 from collections.abc import Sequence

@@ -70,8 +70,10 @@ FEATURES = (
     Feature(
         "archives", "effect/moment-restored", feature_plans.archive, gates=("effect/backup-from-archive",)
     ),
+    # The nodes restart with the next version of each class, except that of record groups.
     Feature("classes", "event/class-migrated", feature_plans.change_class),
     Feature("members", "event/members-changed", feature_plans.change_members, gates=("event/joined",)),
+    # Nodes start at the feature level of the previous release, and are upgraded.
     Feature("upgrades", "event/last-release-left", feature_plans.upgrade),
     Feature(
         "deployments",
@@ -114,6 +116,7 @@ FEATURES = (
         first_seed=FIRST_TABLES_SEED,
         kafka_share=0.1,
     ),
+    # A client reads every 25 ms, because the real client chooses witnesses only after several ordinary reads.
     Feature(
         "witnesses",
         "event/witnessed-read",
@@ -122,7 +125,9 @@ FEATURES = (
         first_seed=FIRST_WITNESSES_SEED,
     ),
     Feature("five", "event/five-voters", voters=5, first_seed=FIRST_BLOCKING_SEED),
+    # A client sends reads of different levels at once, so that they share a frame (G14).
     Feature("levels", "event/levels-mixed", first_seed=FIRST_BLOCKING_SEED),
+    # A client runs the code of `BlockingClient.call` over in-memory direct connections.
     Feature(
         "blocking",
         "event/blocking-response",
@@ -144,12 +149,14 @@ FEATURES = (
         ),
         first_seed=FIRST_WATCHES_SEED,
     ),
+    # Commands raise after their changes, or leave a mistyped or shared value, and queries change the state (F6).
     Feature(
         "rollbacks",
         "event/draft-undone",
         gates=("event/draft-kept-at-old-level", "event/draft-undone-after-rise", "event/query-undone"),
         first_seed=FIRST_ROLLBACKS_SEED,
     ),
+    # Commands store values from `uuid4`, `random` and `time`, which every replica and replay must reproduce (F8).
     Feature("tokens", "event/token-issued", first_seed=FIRST_ROLLBACKS_SEED),
 )
 

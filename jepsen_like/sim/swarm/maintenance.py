@@ -2,6 +2,8 @@
 
 All nodes start empty with `--cluster`, and an operator who trusts only their signals restarts and wipes them. The plan
 keeps a share of its outages, but no fault that destroys data or changes the members.
+
+A run needs a span of at least 15 s.
 """
 
 from collections.abc import Iterator

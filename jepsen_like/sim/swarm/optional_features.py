@@ -2,6 +2,10 @@
 
 Seeds from `FIRST_LATER_SEED` on add SQL, topics and operator actions. Seeds from `FIRST_GROUPS_SEED` on also add
 groups. From `FIRST_RESET_SEED` on, faults reset connections.
+
+In a plan with `resets`, peers notice a crash at once, by its closed connections. In most of those plans, cuts reset
+and refuse connections too, so that a leader is reported as lost while it lives and serves lease reads. In other
+plans, nodes notice faults only by timeouts.
 """
 
 from collections.abc import Iterator

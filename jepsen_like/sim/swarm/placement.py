@@ -2,6 +2,9 @@
 
 Most of these plans keep the faults of lower seeds, and add drains, pauses, changes of the number of replicas, and
 outages that outlast the repair delay. The other plans run one `MoveScenario`.
+
+The even seeds that end in 00 to 14 have a scenario, and need a span of 15 s. A run destroys one disk at a time, and
+no disk once a state machine has had fewer than three replicas.
 """
 
 from collections.abc import Iterator

@@ -1,6 +1,9 @@
 """Generates the plan for a seed. Campaigns and the commands `replay` and `shrink` start here.
 
 A plan combines random settings, a mixture of a few fault kinds at random times, and optional fault sequences.
+
+A quarter of the node-tier plans from `FIRST_PLACEMENT_SEED` on have an access list, except for splits, spread topics
+and combined features. Core-tier plans from `FIRST_COMBINED_SEED` on have witnessed reads.
 """
 
 from random import Random

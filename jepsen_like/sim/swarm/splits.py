@@ -2,6 +2,10 @@
 
 A split takes a second or two, and random faults rarely hit one of its steps. So these plans are short and lightly
 loaded, and all their faults wait for a step.
+
+The split state machine is the cluster's first, or an unplaced, a placed or a sharded state machine. Some seeds split
+twice, or place the state machine at the same time. Some take a backup at a step or have an archive, and restore that
+moment into a new cluster.
 """
 
 from collections.abc import Iterator, Sequence

@@ -1,6 +1,9 @@
 """Generates the node-tier plans of `SPREAD_SEEDS`, in which Kafka clients use topics on several groups.
 
 An instruction is under way for milliseconds. So these plans are short, and their faults wait for a step.
+
+Each plan spreads topics over one to three record groups. Some plans add a record group later, or move replicas. Some
+take a backup at a step or have an archive, and restore that moment into a new cluster.
 """
 
 from collections.abc import Iterator

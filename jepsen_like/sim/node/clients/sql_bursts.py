@@ -2,6 +2,10 @@
 
 Every transaction that writes inserts an order with its own token. Orders are never deleted, so their ids reveal the
 order of the commits, which `sql_replay` needs.
+
+One committed state, which is not older than the transaction, must reproduce all its results so far once a program has
+received rows, an error or a row count of 0. The same holds for row counts and new ids after a successful `rollback()`
+with no `OperationalError` before it.
 """
 
 import asyncio

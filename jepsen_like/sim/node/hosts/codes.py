@@ -1,4 +1,9 @@
-"""The `Codes` port of a simulated host. Ids are declared, and a helper is a second applier in the node's process."""
+"""The `Codes` port of a simulated host. Ids are declared, and a helper is a second applier in the node's process.
+
+A helper on a host with a newer library than the log names is *inexact*: it computes the new fee for old commands. I13
+lets its stored replay decide only entries that no node's own class has applied, unless the node shows the notice
+`state_unverified`.
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence

@@ -1,4 +1,8 @@
-"""An operator who deploys a release until it is in force, and the power failure that waits for a step of the switch."""
+"""An operator who deploys a release until it is in force, and the power failure that waits for a step of the switch.
+
+The operator never accepts a changed result. If a message says to start a node with the previous release, the operator
+does that, and deploys again once the node is ready.
+"""
 
 import asyncio
 import re

@@ -2,6 +2,13 @@
 
 The operator never changes the members: a wiped node starts with its unchanged options. The operator's decisions use
 only admin requests, and `jepsen_like.sim.node.nemesis.maintenance_checks` judges them with full knowledge.
+
+`Maintenance.how` selects the script:
+
+- `may-stop` stops the next node as soon as `may-stop` says yes, without waiting for the node before it.
+- `readiness` stops the next node as soon as the node before it is ready, as Kubernetes does.
+- `two-wiped` wipes two of five nodes at once, or empties a majority and returns its disks later.
+- `duplicate-name` starts a further node with a member's name, and restarts that member.
 """
 
 import asyncio

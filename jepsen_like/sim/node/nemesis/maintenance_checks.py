@@ -1,6 +1,9 @@
 """Judges a trusting operator's stops (O1), and what self-healing does to the members (O3), with full knowledge.
 
 The rules read the nodes' cores and the committed logs, so that they do not share the bugs of the signals.
+
+O1 excuses a replica that fails after the question was asked. Readiness concerns one node, so for that script O1 also
+excuses every node that has its disk, until 15 s after any other fault.
 """
 
 from collections import deque

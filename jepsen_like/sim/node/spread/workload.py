@@ -1,4 +1,8 @@
-"""The workload of runs with spread topics: producers, consumers and an administrator, all speaking Kafka's protocol."""
+"""The workload of runs with spread topics: producers, consumers and an administrator, all speaking Kafka's protocol.
+
+The clients run transactions with and without KIP-890, abort, time out, get fenced, produce idempotently, read with
+`read_committed`, fetch offsets, and delete and recreate a topic.
+"""
 
 import asyncio
 from collections import Counter

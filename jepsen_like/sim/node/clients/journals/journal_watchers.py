@@ -1,4 +1,12 @@
-"""Clients that watch queries of the journals, and check each result against the history (F7)."""
+"""Clients that watch queries of the journals, and check each result against the history (F7).
+
+F7 requires that:
+
+- the first result is linearizable, and each later result differs from the result before and is not older;
+- each shard's part of a result is a state that a replay of the committed log passes through;
+- a waiting watcher gets each change, a later state or `CallFailed` within its deadline plus `_GRACE_SECONDS`;
+- a replica answers a held poll only while it may pass on its state, and so never while it is fenced.
+"""
 
 import asyncio
 from collections.abc import Iterator, Sequence

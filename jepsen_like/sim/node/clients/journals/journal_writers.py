@@ -1,4 +1,8 @@
-"""The workload of runs with splits, whose clients know only the state machine and nothing of its groups."""
+"""The workload of runs with splits, whose clients know only the state machine and nothing of its groups.
+
+Clients append unique values to lists: directly, by timer, with idempotency keys and in all shards. An idle client
+binds keys to its session.
+"""
 
 import asyncio
 from collections import Counter
