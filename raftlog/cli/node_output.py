@@ -1,6 +1,9 @@
 """`NodeOutput`: lends the terminal of `raftlog cluster` to the user's code, for prints, tracebacks and debuggers.
 
 `raftlog.server.runtime.terminal` is the other end, in the nodes.
+
+A developer sees the run of a command on the leader that has appended its entry. Only one process ever does that, so no
+output needs to be matched between nodes. If that leader dies first, the output is lost.
 """
 
 import asyncio

@@ -44,4 +44,6 @@ up, and tells that voter to campaign at once.
 
 The other modules hold plain values: `ids`, `entry`, `message`, `persistent_state`, `settings`, `status`, `versions`,
 `group_list`, and that list's records `placement` and `split`. `topology` derives each group's role from the list.
+
+The values are msgspec Structs, because frozen dataclasses take several times as long to construct.
 """

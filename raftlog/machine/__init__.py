@@ -28,6 +28,7 @@ Running a state machine:
 - `builtin`: the built-in state machines, such as sessions and timers.
 - `code`: the sources of a class, and their identity.
 - `applying`: applies committed entries and answers queries.
+- `sandbox`: gives commands the log's time and random values, and rejects their side effects.
 - `saving`: serializes the state into snapshots.
 - `stored_values`: finds what another class would lose or change of the stored values.
 """

@@ -1,4 +1,11 @@
-"""`DiskMonitor`: detects a full, slow or hanging disk, and reports it to the Raft cores and to operators."""
+"""`DiskMonitor`: detects a full, slow or hanging disk, and reports it to the Raft cores and to operators.
+
+A full disk degrades a node in steps. The disk counts as full when the next log segment cannot be allocated. The node
+then tries a snapshot to drop old entries, and votes from reserved space that lasts for a few hundred elections. Tables
+compact sooner, give up their reserve for a snapshot, and keep changed rows in memory
+(`raftlog.machine.saving.scratch_space`). With `FULL_OVERFLOW_BYTES` in memory, the node rejects all commands, even
+removals, and names the size to free. With `MAX_OVERFLOW_BYTES`, it stops serving and rebuilds its state.
+"""
 
 import asyncio
 from collections.abc import Iterator, Mapping

@@ -7,6 +7,11 @@ The log is a `Journal` in the folder `results`, shared by all groups. A file is
 
 Each file begins with the current `Header` of every group, so that old files can be removed. A file may have a torn
 end. Missing records make a check less exact, but never wrong. Damage may hide a header, and so voids all before it.
+
+Records go to the page cache before the response, and to the disk later, so a killed process loses nothing. A second
+sync would double a write's latency, and a result is known only after its entry's sync. The event loop writes the
+records, since a thread switch costs more than the write. The running digest covers all earlier entries, so any later
+record still reveals a difference.
 """
 
 import asyncio

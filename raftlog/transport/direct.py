@@ -10,6 +10,10 @@ connection stays on the event loop. A stream moves to a direct connection in the
 
 The gRPC stream stays open, and the direct connection ends with the stream. Admission, roles, their revocation and
 error statuses therefore remain gRPC's. If step 2 or 3 fails, the frames stay on gRPC.
+
+The frames also stay on gRPC if the node already uses an eighth of its connection limit. A node tries again every 10
+seconds, and a client when it reconnects. If the port is blocked while in use, nodes return to gRPC after about 3
+seconds, which can cause an election.
 """
 
 import asyncio

@@ -5,7 +5,11 @@ from enum import Enum
 
 
 class Lane(Enum):
-    """A class of traffic with its own queue and stream per peer, so that entries never delay heartbeats."""
+    """A class of traffic with its own queue and stream per peer, so that entries never delay heartbeats.
+
+    An empty `AppendRequest` also uses the bulk lane, because it asks whether earlier entries have arrived and must not
+    overtake them. A full queue drops frames instead of blocking the core, since Raft tolerates loss.
+    """
 
     URGENT = "urgent"
     """Small, latency-sensitive messages: votes, heartbeats, acknowledgements and read index messages."""

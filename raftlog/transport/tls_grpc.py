@@ -9,6 +9,22 @@ For each connection, one of gRPC's threads does this:
 
 A thread in step 1 can therefore free the factory that another thread is using in step 2. We prevent that by holding
 a reference ourselves: a handshake that we start with our own port and never finish.
+
+That handshake *pins* the factory:
+
+- Between renewals, the fetcher returns None, so gRPC frees nothing. It returns a new certificate only while a pin is
+  fresh (`GrpcCertificate.replace`).
+- The swap drops gRPC's reference, but not ours. Threads that have already chosen the old factory use live memory and
+  take their own references. All later threads get the new factory.
+- gRPC closes the pin after `HANDSHAKE_SECONDS`.
+
+No number or timing of connections can free a factory that is in use. The argument has one assumption: a thread that is
+building a handshaker at the moment of the swap finishes within 8 s. That step does no I/O and does not need the GIL.
+`tests/integration/processes/test_tls_storm.py` renews certificates during a storm of connections.
+
+A new gRPC server with static credentials would need no assumption about time, but gRPC cannot hand over a listening
+socket. Each renewal would reject connections or give up the exclusive port, abort handshakes, and cancel requests that
+have just arrived. Old servers would stay for as long as their streams, each with a connection limit of its own.
 """
 
 import asyncio

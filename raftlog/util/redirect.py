@@ -3,6 +3,9 @@
 Replacing a module's attribute would miss `from heapq import heappush`, and every stored reference. So this module
 changes the function object itself. The methods of a built-in class, and the `__dict__` of a class's instances, can be
 redirected too. This is the only place that writes into CPython's objects, and its tests run on every supported Python.
+
+The alternatives do not fit the sandbox: libraries such as time-machine affect all threads, and an audit hook cannot be
+removed, and would slow the whole process. A node verifies the redirections at its start.
 """
 
 import ctypes

@@ -2,6 +2,8 @@
 
 Every node runs in its own network namespace, and this process forwards all packets between the namespaces. The
 switch therefore does not need netem, which many kernels are built without.
+
+netem also acts on interfaces rather than on pairs of nodes, and leaves devices behind when a run is killed.
 """
 
 import asyncio

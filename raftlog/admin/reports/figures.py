@@ -1,6 +1,8 @@
 """`Figures`: declares how the status, the console and the metrics show one kind of rows, such as archives.
 
 `raftlog.admin.reports.status.FIGURES` lists the kinds. The code that renders them loops over that list.
+
+Warnings are derived from all nodes' responses, because a single node may be out of date.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence

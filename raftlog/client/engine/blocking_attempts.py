@@ -4,6 +4,8 @@ A call that passes through the client's event loop thread wakes two threads, whi
 direct connection. So a caller borrows a `BlockingLink`, sends its call in the engine's session, and reads the
 response itself. If the node did not execute the call, the engine takes the call over (`Engine.resume`). Sessions,
 retries and routing therefore remain the engine's.
+
+A `BlockingClient` opens such links after its first ten requests, except under gevent or eventlet and after a fork.
 """
 
 import asyncio

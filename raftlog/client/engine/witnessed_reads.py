@@ -7,6 +7,10 @@ leader confirms the results instead, with an empty ordinary read. Only the resul
 
 While results wait for a witness, a few reads are ordinary again, and so keep the time to beat up to date. Witnesses
 that are often slower are dropped, and the engine chooses again after a backoff.
+
+Reads stay ordinary inside the leader's process, just after an election, while members change, and on nodes that use
+half of their connection limit. A leader that is cut off from its followers can answer witnessed reads until it steps
+down, because the client has reached a majority.
 """
 
 import asyncio

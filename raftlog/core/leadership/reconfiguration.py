@@ -3,6 +3,11 @@
 `Reconfiguration` validates requested changes, and proposes the steps that follow automatically: leaving joint
 consensus, promoting learners and raising versions. It keeps one `CatchUp` per learner to decide when that learner
 may become a voter.
+
+- A new leader first commits an entry of its own term, because until then it cannot know which membership is committed.
+- Each request names the membership that it was made for, so two operators cannot silently undo each other's changes.
+- A change that could not commit is rejected, unless it is forced. A learner must catch up before its promotion, and the
+  reachable members must form a quorum of the new membership.
 """
 
 from collections.abc import Callable, Sequence

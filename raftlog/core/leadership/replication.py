@@ -22,6 +22,10 @@ class ThriftyReplication:
     delay, which is always safe in Raft. If a follower in the quorum stalls, requests wait for at most one pause,
     and a spared follower takes its place.
 
+    A spared follower may lack the last writes. It then cannot win an election, and has less to offer as the only
+    survivor of a lost quorum. Its subscribers and local reads lag too: followers apply entries once per pause unless a
+    read is waiting, and apply the end of a burst with the next heartbeat.
+
     Invariants: a pause begins right after a message to all followers; the leader and the unspared followers form a
     quorum of the membership in force when they were chosen.
     """

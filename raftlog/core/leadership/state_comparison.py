@@ -3,6 +3,8 @@
 `StateComparison` appends a marker entry, at which every replica digests its state. `StateTally` collects those
 digests and decides whose state is wrong.
 
+The marker is a no-op entry with a payload, which needs no feature level because any release can ignore it.
+
 A comparison *in parts* digests each attribute or table separately, to locate a difference. A *verdict* tells a
 follower that its state is wrong and must be replaced.
 """

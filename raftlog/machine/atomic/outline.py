@@ -1,6 +1,8 @@
 """`Outline`: what newly decoded rows consist of, so that a sweep can tell without copies that nothing has touched them.
 
 Like `comparison`, an outline handles one part of all rows at a time, such as one field, which keeps the loops in C.
+
+Rows whose decoding runs a hook are never decoded ahead.
 """
 
 import sys

@@ -2,6 +2,8 @@
 
 The write barrier rolls back live attributes. At feature level 11, this block rolls back the decoded attributes too.
 
+Objects are restored in place, so that a command's variables stay part of the state.
+
 A change in place leaves no trace, so a block needs an image of each object that the call could change. An image of all
 open rows at each start would make a loop of blocks quadratic. So rows are of two kinds:
 

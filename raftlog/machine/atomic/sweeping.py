@@ -10,6 +10,9 @@ Every few megabytes, a sweep compares the open rows with their stored bytes:
 Only fetching a lost row fails, so a single pass over a table of any size succeeds. A row that its transaction would
 reject counts as changed, because the call may still correct the row.
 
+Lists and dicts have no weak references, so reference counts decide whether a row is referenced. A count that is too
+high only costs memory, because no limit counts the rows that are merely referenced.
+
 A long loop decodes its rows in runs, and takes an `Outline` of each run, so that intact runs are forgotten without a
 second decoding. Runs follow the records, which differ between replicas. So only a query opens a whole run at once, and
 forgets it right behind the loop. Any other call opens the same rows as without runs, and has the same sweeps.

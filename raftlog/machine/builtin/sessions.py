@@ -3,6 +3,9 @@
 `Sessions` is the built-in state machine that `CommandRunner` consults before each command with a session. Each
 `Session` stores its results in a `ResultCache`, and an `ExpiryHeap` finds the next session to expire. The table
 also holds the `IdempotencyKeys` of callers that have no session.
+
+Sessions begin and end in the log. A session's id identifies the command that opened it, and another command ends the
+session, so all replicas end it at the same entry.
 """
 
 import heapq

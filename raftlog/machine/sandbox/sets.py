@@ -2,6 +2,8 @@
 
 With one hash seed, the order of a plain set follows from the operations that have built it. But `set(stored)` copies
 the hash table of `stored`, whose layout changes in a restore. So in the sandbox, copies are built from sorted members.
+
+Rebuilding that table at each commit would cost as much as the set is large.
 """
 
 import _interpreters

@@ -3,6 +3,9 @@
 A file for which the disk has no space *overflows*: it stays in memory until `store_overflow` finds space. So a full
 disk does not cost the node its state, and a replay does not depend on finding the very space that the first run had.
 Any thread may call these functions.
+
+Only a snapshot frees the files that earlier snapshots link, so applying waits for that snapshot, and the reserve lets
+it be written.
 """
 
 import os

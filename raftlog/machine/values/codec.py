@@ -11,6 +11,12 @@ Decoding runs no validator of pydantic, and no default factory of pydantic that 
 
 A codec's `plain` and `decode` define its rules. Two declarations let usual values pass without a Python call for each
 field: `shortcuts` for encoding, and `draft` for decoding. Neither may change a result or an error.
+
+- A *shortcut* is a class of values that need no conversion, or a simple one. Each class with fields gets one generated
+  function with the shortcuts inlined.
+- A *draft* is a type that msgspec decodes in one pass, such as a struct in place of a model. Data that the draft
+  rejects is decoded again by the rules, so only the rules word errors. A type whose decoding runs the user's code has
+  no draft, because that code would run twice.
 """
 
 import copy

@@ -2,6 +2,8 @@
 
 Each replica has one queue. `submit` adds commands, `propose` drains the queue in each run of the replica, and
 `answer_callers` delivers the results once an entry is applied.
+
+Responses are batched too, because splitting them produces smaller entries and lowers throughput.
 """
 
 from collections.abc import Callable, Mapping, Sequence

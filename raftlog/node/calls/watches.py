@@ -5,6 +5,10 @@ So the order of results, failovers and splits need no rules of their own: a node
 polls, and the clients ask again.
 
 Polls arrive, run and leave in batches, because the checks around a cheap query cost more than the query.
+
+Equal watches share a run within a budget (`watch_budget`), and a query on tables reruns only for what it has read
+(`raftlog.machine.atomic.read_tracker`). When memory or time is short, a record of reads covers more keys than were
+read, and never fewer.
 """
 
 import asyncio

@@ -11,6 +11,9 @@ If memory runs out, Linux kills the worker before the node.
 
 The new snapshot is then restored and compared with the original, including types, time zones and shared objects. A
 capture is checked in the node's own memory, and therefore only up to `MAX_VERIFIED_BYTES`.
+
+That check is necessary because MessagePack cannot tell a `defaultdict` from a `dict`, or a shared object from two equal
+objects. The order of dicts counts too, because a state machine can observe it.
 """
 
 import asyncio

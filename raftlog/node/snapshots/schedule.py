@@ -2,6 +2,9 @@
 
 A small state, or a state kept in files, is captured in this process. A large in-memory state is rebuilt by a worker
 process that replays the log. `builders` implements both ways. `compaction` then drops what the snapshot replaces.
+
+With a state above 1 MiB, each node lowers its limits of entries and bytes at random, by up to a quarter, so that nodes
+rarely take snapshots at the same time.
 """
 
 import asyncio

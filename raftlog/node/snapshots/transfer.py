@@ -7,6 +7,9 @@ The leader offers its newest snapshot. The follower fetches it in pieces of up t
 one piece, and skips shared files that it already has. The follower verifies every part before it restores the state.
 The source keeps the snapshot until no request has come for `HOLD_TIME`, and the leader keeps the log after the snapshot
 while the follower is connected. An older snapshot never replaces a newer state.
+
+Any node with the same snapshot can continue a transfer. The piece size adapts to the connection, because a fixed size
+would always time out on a slow link.
 """
 
 import asyncio

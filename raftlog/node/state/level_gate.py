@@ -3,6 +3,9 @@
 An offline migration would be unsafe, because a node alone cannot know whether the tail of its log is committed. So a
 group below `OLDEST_LEVEL` elects a leader, commits and applies its tail under the old rules, and raises its level
 (`Reconfiguration`). Each replica then takes a snapshot, and only then serves. No other code has to run an old group.
+
+A majority raises the level, unless a responsive member's replay waits for `raftlog accept`. Only a deployment that the
+old release has begun ends behind the gate.
 """
 
 from collections.abc import Iterator, Sequence

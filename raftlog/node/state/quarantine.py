@@ -42,6 +42,8 @@ class Quarantine:
     failure may have been transient. But if all voters differ, the leader's state wins: its snapshots go on, and its
     results wait until the followers have copied that state.
 
+    After five election timeouts, waiting commands end with an unknown outcome, and queries go to another node.
+
     Invariants: unconfirmed entries are ordered by index; nothing is withheld without an unconfirmed entry.
     """
 

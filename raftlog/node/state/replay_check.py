@@ -2,6 +2,14 @@
 
 A new release, Python, library, environment variable or data file can change what old commands do, on all nodes at
 once. Comparing replicas cannot notice that, so each replica also compares itself with its own past.
+
+Many commands return nothing, so a small state is digested too, in 1 % of the time. A query that changes a state that
+raftlog cannot roll back would cause a false alarm: the digest ignores the default values of a `defaultdict`, and a node
+that catches another such change stops recording states.
+
+A halted node does not fetch a peer's snapshot to heal, because that would let a rolling upgrade go on until no node
+behaves as before. It reports its record to the leader instead, which may have applied the entry only after the same
+change.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

@@ -2,6 +2,9 @@
 
 Several standings can hold at once, as in a fenced replica that restores a snapshot. The replica may then do only what
 all of them allow. A state without any is *current*, and may do everything.
+
+A single value would hide all standings but the first. They are derived at each question, because the state machine's
+thread changes some of the facts.
 """
 
 from enum import Enum, auto

@@ -4,6 +4,9 @@ An entrance parses its protocol, finds the state machine with `routing`, and bui
 authorizes and routes the request, runs it in each of its groups, and merges the results. The entrance renders the
 result, or the failure that `failures.classify` returns.
 
+HTTP runs a call through the node's own client, which may retry in its session. Unary gRPC and front ends have no
+session, and use `run_once`.
+
 The stream and `OwnNode` serve one known group at high rates. They build no `Request`, and call the same steps.
 """
 

@@ -2,6 +2,9 @@
 
 `NextSegment` allocates that segment in advance, so that appends do not wait for it and a full disk is noticed
 early. Each `Wal` has one instance of both.
+
+A segment is filled with zeros before use. Syncing such a file is much faster than syncing a file that grows or is
+merely allocated.
 """
 
 import asyncio

@@ -9,6 +9,10 @@ empty piece is an acknowledgement.
 
 A piece costs as much as a call, so a side that is receiving data quickly says so, with an empty field 16 at the start
 of its next frame. For a moment, the other side then uses only pieces of the max size, and sends smaller frames whole.
+
+At 50 kbit/s or more, only the deadline ends a transfer. A client may repeat a transfer if a fast link suddenly drops
+below 350 kbit/s, and a tunnel must not buffer more than two minutes of data. A client's small calls wait behind its
+large ones.
 """
 
 import asyncio

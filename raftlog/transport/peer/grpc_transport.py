@@ -267,6 +267,9 @@ class Sender:
     blocks the sender. With many busy groups, heartbeats would arrive many seconds late. A *paced* lane limits its
     unread packets, so that frames wait in the queue and share a packet instead.
 
+    The urgent lane is paced in a cluster with placed groups. On a slow network, that can delay a frame by one round
+    trip.
+
     Invariant: frames are accepted only between a stream's welcome and the end of that stream.
     """
 

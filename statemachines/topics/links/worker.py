@@ -2,6 +2,8 @@
 
 A worker's cursor is its position in the link's source. To advance a link is to send one command,
 `Topics.advance_link`, that appends records and stores the new cursor atomically.
+
+That command takes effect only if the cursor has not moved. So a link needs no outbox, unlike a handler.
 """
 
 import asyncio

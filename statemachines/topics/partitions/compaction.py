@@ -9,6 +9,10 @@ Only ended transactions are compacted. Aborted records supersede nothing, and ar
 
 Each node compacts on its own schedule: `Topics.compact` creates a `CompactionJob` for each dirty partition, and
 `CompactionProcess` streams the jobs through a child process while the node keeps serving.
+
+Compaction through the log would make replicas wait for the slowest, and every replay would repeat the work. Retention
+is different: the leader decides what it removes, and puts the resulting offset into the log. Record files are split by
+position in the partition, so that all nodes write the same files.
 """
 
 import os

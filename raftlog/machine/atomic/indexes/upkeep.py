@@ -3,6 +3,8 @@
 Stored entries come from the bytes of stored rows, and never from a call's objects. So they are exactly what a rebuild
 would give, and rollbacks and savepoints need not know of them.
 
+Uniqueness is checked when rows are stored too, before the first of them is written.
+
 A change in place leaves no trace, so a lookup must examine the call's open rows. Examining all of them would make a
 loop of lookups quadratic. So, as in `savepoints`, a row is *exposed* from each use until the call's code is found to
 have no reference to it. Garbage may keep a row exposed on one replica only, which costs time and changes no result.

@@ -2,6 +2,8 @@
 
 The index stays in memory and in snapshots, with each record's checksum. A checksum in the file could not reveal a lost
 write. Files are append-only, so a replaced record stays there, *dead*, until the live records have moved to a new file.
+
+Each write also moves some records out of the emptiest file.
 """
 
 import struct
