@@ -440,6 +440,9 @@ class Machine(StateMachine):
         are still discarded. Nor can raftlog know whether your `restore` keeps the order of dicts and the offsets of
         datetimes, so the results, errors and events of commands are sorted and in UTC. Those of queries are not.
 
+        `raftlog serve` excludes long-lived objects from cyclic garbage collection. If your own state has reference
+        cycles, break them before you discard its objects.
+
         Raises:
             MachineRefused: an attribute is set but not annotated, or annotated but not set.
 

@@ -36,6 +36,10 @@ def command(invocation: Invocation, timeout: float, machine: str | None) -> None
     so a diverged leader that restarts during the command is repaired, but may not be named. With several state
     machines, --patience applies to each.
 
+    Nodes also run this comparison once an hour. The digests in heartbeats cover results, events and the writes to
+    attributes and tables, but not the order of a dict, the index of an insertion into a list, an SQL database, the
+    state of a ready-made base, or what a class saves with its own code.
+
     Only state that a snapshot contains is compared. Tables are compared by running totals, compacted topics by their
     last segment, and a class with its own `write` by the length and sum of its bytes. During a deployment, nodes whose
     code is not in force are left out. Each node forks for an in-memory state, which can briefly double its memory.

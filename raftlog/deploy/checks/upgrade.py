@@ -99,6 +99,8 @@ def check_upgrade(
     `revision` are skipped, which is how you approve a fix. The class must keep its old behavior until the cluster
     reaches the higher `version`, so commands run with the old class's version.
 
+    A release includes what its functions import. A rebuilt wheel is a new release, unless the platforms differ.
+
     A deployment has these rules for stored values:
 
     - Enum members keep their values, so add to an `auto()` enum at its end, and never reuse the value of a removed
