@@ -60,7 +60,7 @@ def get(url):
         return response.read()
 
 
-@pytest.mark.skipif(shutil.which("node") is None, reason="needs Node.js 18 or newer")
+@pytest.mark.skipif(shutil.which("node") is None, reason="needs Node.js 26 or newer")
 def test_the_watcher_moves_to_a_healthy_node(raft_cluster, client, start, tmp_path):
     def shows(copy):
         lines = (tmp_path / "output").read_text().split("\n")[:-1]
