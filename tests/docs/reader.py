@@ -15,7 +15,7 @@ from tests.support import ROOT
 from tests.support.preloading import shell_path
 from tests.support.processes import TIMEOUT
 
-_INSTALLING = ("make ", "source ", "pip ", "raftlog demo")
+_INSTALLING = ("make ", "source ", "pip ", "pipx ", "sudo apt ", "raftlog demo")
 
 
 def follow(
@@ -67,6 +67,9 @@ class _Reader:
 
     def sh(self, block: str) -> None:
         for line in (each for each in block.splitlines() if not each.startswith(_INSTALLING)):
+            if line.startswith("cd "):
+                self._folder /= line.removeprefix("cd ")
+                continue
             process, comment = self._start(line), line.partition("  # ")[2]
             if "Ctrl-C" in comment:
                 assert any(each.startswith("The console") for each in process.stdout), line

@@ -38,12 +38,24 @@ def blocks(text: str, language: str) -> list[str]:
 @pytest.mark.real
 @pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
-@pytest.mark.parametrize("page, outputs", [("README.md", 3), ("docs/tutorial.md", 6)])
+@pytest.mark.parametrize(
+    "page, sections, outputs",
+    [("README.md", ["run-it-on-three-nodes", "test-it-under-faults"], 3), ("docs/tutorial.md", [""], 6)],
+    ids=["README.md", "docs/tutorial.md"],
+)
 @pytest.mark.parametrize("max_seeds", ["1", pytest.param(None, marks=pytest.mark.accept)])
-def test_a_reader_gets_what_the_page_promises(tmp_path, monkeypatch, page, outputs, max_seeds) -> None:
+def test_a_reader_gets_what_the_page_promises(tmp_path, monkeypatch, page, sections, outputs, max_seeds) -> None:
     if max_seeds:
         monkeypatch.setenv(MAX_SEEDS_VARIABLE, max_seeds)
-    assert follow(page, tmp_path) == outputs
+    assert follow(page, tmp_path, sections) == outputs
+
+
+def test_the_readmes_class_is_that_of_a_new_project() -> None:
+    template = (ROOT / "raftlog/cli/template/store.py.in").read_text()
+    code = [line for line in template.splitlines() if line and '"""' not in line]
+    shown = [line for line in blocks(README, "python")[0].splitlines() if line]
+    first = code.index(shown[0])
+    assert code[first : first + len(shown)] == shown
 
 
 @pytest.mark.parametrize("page", PAGES + NOTES, ids=page_id)
