@@ -44,7 +44,9 @@ def blocks(text: str, language: str) -> list[str]:
     ids=["README.md", "docs/tutorial.md"],
 )
 @pytest.mark.parametrize("max_seeds", ["1", pytest.param(None, marks=pytest.mark.accept)])
-def test_a_reader_gets_what_the_page_promises(tmp_path, monkeypatch, page, sections, outputs, max_seeds) -> None:
+def test_a_reader_gets_what_the_page_promises(
+    tmp_path, monkeypatch, page, sections, outputs, max_seeds
+) -> None:
     if max_seeds:
         monkeypatch.setenv(MAX_SEEDS_VARIABLE, max_seeds)
     assert follow(page, tmp_path, sections) == outputs

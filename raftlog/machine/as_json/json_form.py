@@ -848,6 +848,15 @@ class _Models(Form):
     def _adapter(self) -> Any:
         return adapter_of.__wrapped__(self._annotation)  # the cache would ignore the order of a union
 
+    @cached_property
+    def _serializer(self) -> Any:
+        """The adapter's serializer, except that it keeps NaN and infinity in untyped fields, instead of writing null."""
+        from pydantic_core import SchemaSerializer
+
+        settings = getattr(self._annotation, "model_config", {})
+        config: Any = {name: value for name, value in settings.items() if name.startswith("ser")}
+        return SchemaSerializer(self._adapter.core_schema, config | {"ser_json_inf_nan": "constants"})
+
     def claims(self, data: Any) -> bool:
         return type(None) in self.classes if data is None else type(data) is dict or self._has_root
 
@@ -863,13 +872,14 @@ class _Models(Form):
         return data
 
     def _dump(self, value: Any) -> Any:
-        dump = self._adapter.serializer.to_python
+        dump = self._serializer.to_python
         try:
             data = dump(value, mode="json", by_alias=True, warnings=False)
         except UnicodeDecodeError:  # pydantic writes bytes as text
-            binary = form_of(bytes).write
-            data = dump(value, by_alias=True, warnings=False)
-            data = map_deep(data, lambda part: binary(part) if isinstance(part, bytes) else part)
+            data = map_deep(
+                dump(value, by_alias=True, warnings=False),
+                lambda part: form_of(type(part)).write(part) if type(part) in (bytes, float) else part,
+            )
             data = adapter_of(Any).dump_python(data, mode="json")
         return _JsonValue().write(data) if _may_have_non_finite(data) else data
 

@@ -176,3 +176,27 @@ def test_a_float_that_json_lacks_is_a_string_in_a_model_too(number, written, cou
 
     data = form_of(list[Reading]).write([Reading(count=count, values={"a": [0.5, number]})])
     assert data == [{"count": count, "values": {"a": [0.5, written]}}]
+
+
+@pytest.mark.parametrize("blob, written", [(b"a", "a"), (b"\xff", {"base64": "/w=="})])
+def test_a_model_never_writes_such_a_float_as_null(blob, written):
+    class Inner(pydantic.BaseModel):
+        anything: Any
+
+    class Sample(pydantic.BaseModel):
+        typed: float
+        untyped: dict[str, Any]
+        inner: Inner
+        blob: bytes
+
+    sample = Sample(
+        typed=math.inf, untyped={"a": [math.nan, 0.5, None]}, inner=Inner(anything=-math.inf), blob=blob
+    )
+    expected = {
+        "typed": "Infinity",
+        "untyped": {"a": ["NaN", 0.5, None]},
+        "inner": {"anything": "-Infinity"},
+        "blob": written,
+    }
+    assert form_of(Sample).write(sample) == expected
+    assert form_of(list[Sample | None]).write([sample]) == [expected]
