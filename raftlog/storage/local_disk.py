@@ -56,7 +56,7 @@ class LocalDisk:
         Args:
             directory: the data directory.
             read_only: create and change nothing, not even the directory. For inspecting a stopped node.
-            beside_owner: do not lock. For a child process to which the lock's owner has assigned files to write.
+            without_lock: do not lock. For a child process to which the lock's owner has assigned files to write.
 
         Raises:
             StorageRefused: another process has locked the directory, or the directory is inaccessible.
