@@ -223,6 +223,17 @@ def test_a_crossing_needs_recent_reports_and_ends_with_its_leadership():
         assert (raft.state.constraints.holds_log, deployer.switching is switching) == (False, False)
 
 
+def test_the_report_of_a_removed_voter_stops_counting_at_once():
+    deployer, replica = deployer_with(OWN, leads=True, voters=4)
+    deployer.switching, state = Mock(term=2, crossing=None, switch_index=0), replica.raft.state
+    for node in (3, 4):
+        deployer.receive(node, CodeReport(0, 2, OTHER, Stage.PREPARING))
+    state.membership = replace(state.membership, voters=(1, 2, 3), members=state.membership.members[:3])
+    deployer.run(0)
+    _, reports, *_ = deployer.switching.run.call_args.args
+    assert reports.keys() == {1, 3}
+
+
 def entry_naming(code, index):
     return Fake(
         kind=EntryKind.NO_OP, index=index, payload=encode_record(Switch(None, (), code)) if code else b""

@@ -950,6 +950,25 @@ async def test_equal_results_do_not_prove_the_state_of_a_helper(world):
     assert await totals(world) == {1: 1}
 
 
+@shop_test(machine=SelfSaving, nodes=5)
+async def test_a_slow_helper_that_misses_the_crossing_hands_over_no_unproved_state(world):
+    async def apply_after_the_switch(*arguments):
+        await has_switched.wait()
+        return await apply(*arguments)
+
+    (slow, *others, _), has_switched = leader_last(world), asyncio.Event()
+    with patch.object(Switching, "run"):
+        for host in (slow, *others):
+            await deploy(host, 2)
+        helper = deployer_of(slow).standby._replay.helper
+        apply, helper.apply = helper.apply, apply_after_the_switch
+        await place(world, 1, Shop.place_quietly)
+    await wait_until_in_force(*others)
+    has_switched.set()
+    await wait_until_in_force(slow)
+    assert machine_of(slow).totals == {1: 1}
+
+
 class Emptied(Machine):
     name = "Shop"
 

@@ -254,6 +254,29 @@ async def test_a_helper_that_fails_for_a_while_skips_no_entry(world, error):
     assert await fees(world) == [1, 1]
 
 
+@till_test()
+async def test_a_helper_that_never_catches_up_still_lets_its_node_become_ready(world, monkeypatch):
+    async def apply_behind_a_write(helper, entries, digested):
+        is_behind.set()
+        await client.call(Till.pay)
+        await asyncio.sleep(0.2)  # the follower learns of the commit
+        return await apply(helper, entries, digested)
+
+    apply, host = LocalHelper.apply, next(host for host in world.hosts if host is not leader_of(world))
+    world.machine, is_behind = Dearer, asyncio.Event()
+    async with client_of(world, "load") as client:
+        with patch.object(Standby, "_should_rehearse", False):
+            await host.stop()
+            await host.start()
+            await asyncio.sleep(1)
+            monkeypatch.setattr(LocalHelper, "apply", apply_behind_a_write)
+            await client.call(Till.pay)
+            await is_behind.wait()
+        assert deployer_of(host).stage is Stage.PREPARING
+        await until(lambda: deployer_of(host).stage is Stage.READY, 5)
+        await host.crash()
+
+
 class Forgetful(Machine, emits=[Paid]):
     name = "Till"
     taxes: int = 0

@@ -6,6 +6,7 @@ from random import Random
 from types import SimpleNamespace
 from unittest.mock import Mock
 
+import pytest
 from msgspec.structs import replace
 
 from raftlog.core.deployment import MARK, CodeReport, Crossing, Deployment, Evidence, Marked, Stage
@@ -167,3 +168,78 @@ def test_only_a_leader_that_runs_the_code_admits_the_constants_of_a_host():
         switching_of(leader).run(DEPLOYMENT, reports, {}, 0)
         switch = replace(IN_FORCE, per_host=("settings",)), None
         assert leader.actions == [switch] * (case == (Stage.RUNS, local, True)), case
+
+
+def leader_after(*voters):
+    """Return a leader whose log has these sets of voters, at the indexes 0, 4 and so on. Other nodes are learners."""
+    leader = FakeLeader(Random(0))
+    memberships = [
+        replace(leader.state.membership, voters=each, outgoing=(), learners=tuple({*range(1, 7)} - {*each}))
+        for each in voters
+    ]
+    leader.state.memberships = [
+        SimpleNamespace(index=4 * at, membership=each) for at, each in enumerate(memberships)
+    ]
+    leader.state.membership, leader.role.peers = memberships[-1], []
+    return leader
+
+
+def standby_report(code=NEW, **evidence):
+    return CodeReport(0, 2, code, Stage.READY, evidence=Evidence(**evidence))
+
+
+def step_with_digests(switching, reports, marks):
+    """Report the digests of some nodes' helpers, and return the digests that the leader publishes."""
+    marked = {node: replace(reports[node], marked=each) for node, each in marks.items()}
+    switching.run(DEPLOYMENT, reports | marked, {}, 0)
+    return switching.crossing.marked
+
+
+@pytest.mark.parametrize("reason", ["it knows a later state", "it stands in for an absent voter"])
+def test_a_replay_waits_for_the_slow_helper_that_must_confirm_it(reason):
+    switching = switching_of(leader := leader_after((1, 2, 3)))
+    if reason == "it knows a later state":
+        reports = {1: standby_report(is_exact=True), 2: standby_report(state_known_to=5)}
+    else:
+        reports = {node: standby_report(code_named("Old", settings=node)) for node in (1, 2)}
+    switching.run(DEPLOYMENT, reports, {}, 0)
+    own = Marked(leader.last.index, 7, 7)
+    assert step_with_digests(switching, reports, {1: own}) is None
+    assert step_with_digests(switching, reports, {1: own, 2: replace(own, index=own.index - 1)}) is None
+    assert step_with_digests(switching, reports, {1: own, 2: own}) == own
+
+
+@pytest.mark.parametrize("verified_to, begins", [(3, False), (4, True)])
+def test_a_removed_voter_holds_up_only_a_replay_that_is_unverified_before_its_removal(verified_to, begins):
+    switching = switching_of(leader_after((1, 2, 3, 4), (1, 2, 3)))
+    reports = {node: standby_report(results_verified_to=verified_to) for node in (1, 2, 3)}
+    switching.run(DEPLOYMENT, reports, {}, 0)
+    assert (switching.crossing is not None, "may have acknowledged" in switching.doubt) == (
+        begins,
+        not begins,
+    )
+
+
+@pytest.mark.parametrize("known_to, is_complete", [(3, False), (4, True)])
+def test_clean_stops_limit_what_was_acknowledged_only_after_the_last_removal(known_to, is_complete):
+    switching = switching_of(leader_after((1, 2, 3, 4), (1, 2, 3)))
+    report = standby_report(results_known_to=known_to, results_verified_to=9, is_complete=True)
+    switching.run(DEPLOYMENT, dict.fromkeys((1, 2, 3), report), {}, 0)
+    assert switching.crossing.is_complete == is_complete
+
+
+@pytest.mark.parametrize("ready, begins", [((2, 4, 5), False), ((2, 3), True)])
+def test_former_voters_neither_count_for_new_code_nor_block_it(ready, begins):
+    switching = switching_of(leader_after((1, 2, 3, 4, 5), (1, 2, 3)))
+    switching.run(DEPLOYMENT, {1: CodeReport(0, 2)} | dict.fromkeys(ready, standby_report()), {}, 0)
+    assert (switching.crossing is not None) == begins
+
+
+@pytest.mark.parametrize("heirs, begins", [({1}, True), ({1, 3}, False)])
+def test_outgoing_voters_support_new_code_only_if_no_remaining_voter_runs_the_old_code(heirs, begins):
+    state = (leader := leader_after((2, 3, 4))).state
+    state.membership = replace(state.membership, outgoing=(1,), learners=(5, 6))
+    state.constraints = replace(state.constraints, heirs=frozenset(heirs))
+    switching = switching_of(leader)
+    switching.run(DEPLOYMENT, {1: CodeReport(0, 2), 2: standby_report(), 4: standby_report()}, {}, 0)
+    assert (switching.crossing is not None) == begins

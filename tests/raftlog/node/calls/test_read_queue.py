@@ -2,6 +2,8 @@
 
 from random import Random
 
+import pytest
+
 from raftlog.core.ids import Boot, Micros, RequestId
 from raftlog.machine.result import Kind, Result
 from raftlog.node.calls.read_queue import IndexWaiters, ReadQueue
@@ -160,6 +162,19 @@ def test_lease_does_not_answer_bounded_reads() -> None:
     reads.add_read(Level.bounded(9.0), got.append, 0)
     assert got == [None]
     assert take_request_ids(reads), "they wait for a request of their own"
+
+
+@pytest.mark.parametrize("applied", [4, 5], ids=["queued", "answered at once"])
+def test_witnessed_read_does_not_answer_bounded_reads(applied: int) -> None:
+    """Only the client learns whether its witnesses have confirmed, so this node may be a deposed leader."""
+    (reads, got), bounded = new_queue(), []
+    reads.answer_up_to(applied)
+    reads.add_witnessed(5, got.append, 0)
+    reads.add_read(Level.bounded(9.0), bounded.append, 0)
+    reads.answer_up_to(5)
+    reads.add_read(Level.bounded(9.0), bounded.append, 0)
+    assert (got, bounded) == ([None], [])
+    assert [(request.lease, len(request.reads)) for request in reads.pop_requests(0)] == [(False, 2)]
 
 
 def test_late_answer_does_not_lower_the_known_time() -> None:

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
+from msgspec.msgpack import decode, encode
 
 from raftlog import CallFailed, encode_call
 from raftlog.core.ids import META_GROUP
@@ -161,6 +162,56 @@ async def test_a_background_run_does_not_answer_a_poll_that_came_after_a_write(w
         runs[1].set_result(new)
         await asyncio.sleep(0.01)
         assert late == [new]
+    held.end()
+
+
+@pytest.mark.parametrize("seen, rerun", [(None, 2), (2, 2), (1, 1)], ids=["new", "ahead", "same result"])
+@pytest.mark.parametrize("comes_after_write", [True, False])
+@cluster_test(machine=Stock, nodes=1)
+async def test_a_poll_that_comes_during_a_rerun_gets_no_old_result_and_misses_no_write(
+    world, seen, rerun, comes_after_write
+):
+    """The total is 1 in the first run, `rerun` in the second, and 3 after a write during the second."""
+
+    def run_in_background(calls, caller):
+        (result,) = replica.apply_queue.queries.ask_many(calls, None, caller)
+        runs.append((future := world.loop.create_future(), result))
+        return [future]
+
+    async def poll(total, answers):
+        digest = watching.NOTHING if total is None else watching.digest_of(Result(Kind.OK, encode(total)))
+        assert held.refresh()
+        held.add_polls(
+            [lone_poll(encode_call(Stock.total), digest, lambda it: answers.append(decode(it.body)))]
+        )
+        await asyncio.sleep(0.001)
+
+    async def finish_run():
+        future, result = runs.pop(0)
+        future.set_result(result)
+        await asyncio.sleep(0.5)  # until the budget allows another run
+
+    runs, early, late = [], [], []
+    replica = leader_of(world).node.replica(META_GROUP)
+    held = watches.Watches(
+        replica.state, replica.counts, replica.watch_budget, run_in_background, lambda: True, lambda: None
+    )
+    async with client_of(world, "c") as client:
+        await client.call(Stock.put, "tea", 1)
+        await poll(None, early)
+        await finish_run()
+        await client.call(Stock.put, "milk", rerun - 1)
+        await poll(1, early)
+        assert len(runs) == 1
+        if comes_after_write:
+            await client.call(Stock.put, "milk", 2)
+        await poll(seen, late)
+        if not comes_after_write:
+            await client.call(Stock.put, "milk", 2)
+        await finish_run()
+        assert (early, late) == ([1, 2][:rerun], [])
+        await finish_run()
+        assert late == [3]
     held.end()
 
 
