@@ -11,8 +11,6 @@ from raftlog.client.loop_thread import _Call, _Inbox
 from statemachines.kv import KeyValue
 from tests.support.servers import member
 
-pytestmark = pytest.mark.real
-
 BEGIN = """
 import asyncio, os, socket, sys, threading
 from concurrent.futures import ThreadPoolExecutor
@@ -166,12 +164,14 @@ async def run_program(program: str, directory: Path, before: str = "") -> tuple[
 
 
 @pytest.mark.slow
+@pytest.mark.real
 @pytest.mark.parametrize("program", SILENT.values(), ids=SILENT)
 async def test_a_program_with_clients_exits_without_errors(program: str, tmp_path: Path) -> None:
     assert await run_program(program, tmp_path / "n1") == (0, "")
 
 
 @pytest.mark.slow
+@pytest.mark.real
 @pytest.mark.parametrize("before, after", [(PATCH, ""), ("", PATCH)], ids=["before", "after"])
 async def test_gevent_may_replace_threads_before_and_after_the_import(
     before: str, after: str, tmp_path: Path
@@ -180,6 +180,7 @@ async def test_gevent_may_replace_threads_before_and_after_the_import(
 
 
 @pytest.mark.medium
+@pytest.mark.real
 async def test_a_child_that_runs_its_parents_loop_sends_nothing_in_its_session(tmp_path: Path) -> None:
     code, errors = await run_program(CHILD_RUNS_THE_LOOP, tmp_path / "n1")
     assert code == 0, errors
@@ -187,6 +188,7 @@ async def test_a_child_that_runs_its_parents_loop_sends_nothing_in_its_session(t
 
 
 @pytest.mark.medium
+@pytest.mark.real
 async def test_a_process_forked_while_a_client_is_open_uses_it_too(tmp_path: Path) -> None:
     code, errors = await run_program(FORKED_WITH_A_CLIENT_OPEN, tmp_path / "n1")
     assert code == 0, errors
