@@ -128,7 +128,8 @@ async def test_http_routes_calls_to_shards(tmp_path):
 
 
 async def test_kafka_and_rqlite_clients_start_at_a_node_without_the_replica(tmp_path):
-    aiokafka = pytest.importorskip("aiokafka", reason="needs aiokafka")
+    import aiokafka
+
     async with (
         two_nodes(tmp_path, {"sql": (Sql, 0), "topics": (Topics, 0)}) as (entry, holder),
         http_of(entry, tmp_path, "admin") as http,

@@ -148,7 +148,8 @@ async def test_every_entrance_counts_exactly_while_the_first_state_machine_is_sp
 
 
 async def test_kafka_and_rqlite_clients_continue_after_a_first_placement(tmp_path):
-    aiokafka = pytest.importorskip("aiokafka", reason="needs aiokafka")
+    import aiokafka
+
     machines = {"sql": Sql, "topics": Topics}
     async with two_nodes(tmp_path, further_machines=machines, front_end=HERE) as (entry, holder, http):
         await until(lambda: len(entry.node.groups()) == 3 and entry.node.knows_all_machines, 60)

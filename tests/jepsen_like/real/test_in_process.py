@@ -69,7 +69,7 @@ client, blocking = Client(), BlockingClient()
 @in_process
 @pytest.mark.parametrize("attempt", range(2))
 def test_each_test_has_its_own_node_which_the_clients_of_a_module_find(raft_cluster, attempt):
-    fastapi = pytest.importorskip("fastapi", reason="needs FastAPI")
+    import fastapi
     from fastapi.testclient import TestClient
 
     @asynccontextmanager

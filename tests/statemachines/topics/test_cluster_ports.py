@@ -28,7 +28,8 @@ def cluster(directory, *machines):
 
 
 def test_each_topics_machine_has_a_port_also_when_no_flag_names_it(tmp_path):
-    kafka = pytest.importorskip("confluent_kafka.admin")
+    from confluent_kafka import admin as kafka
+
     with cluster(tmp_path, "kv", "topics", "audit=topics") as ports:
         assert list(ports) == ["topics", "audit"]
         for name, (address,) in ports.items():

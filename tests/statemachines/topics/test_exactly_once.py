@@ -130,7 +130,7 @@ def faults(cluster, counters):
 def test_each_click_is_counted_once_and_in_order(
     raft_cluster, environment, tmp_path, record_property, clicks, count
 ):
-    kafka = pytest.importorskip("confluent_kafka", reason="needs confluent-kafka")
+    import confluent_kafka as kafka
     from confluent_kafka.admin import AdminClient, NewTopic
 
     brokers = ",".join(raft_cluster.front_ends)

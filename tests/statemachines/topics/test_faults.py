@@ -15,7 +15,7 @@ PARTITIONS = 3
 
 @pytest.mark.raft_cluster(machine=Topics, disk="volatile")
 def test_no_record_is_lost_duplicated_or_reordered_under_faults(raft_cluster):
-    kafka = pytest.importorskip("confluent_kafka", reason="needs confluent-kafka")
+    import confluent_kafka as kafka
     from confluent_kafka.admin import AdminClient, NewTopic
 
     brokers = {"bootstrap.servers": ",".join(raft_cluster.front_ends), "log_level": 0}

@@ -15,8 +15,6 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 @pytest.mark.raft_cluster(machine=Topics, disk="volatile")
 @pytest.mark.parametrize("rounds", [1, pytest.param(5, marks=pytest.mark.accept)])
 def test_transactions_are_whole_and_last(raft_cluster, tmp_path, rounds):
-    for name in ("aiokafka", "confluent_kafka", "kafka"):
-        pytest.importorskip(name, reason="needs Kafka's clients")
     from confluent_kafka.admin import AdminClient, NewTopic
 
     admin = AdminClient({"bootstrap.servers": ",".join(raft_cluster.front_ends), "log_level": 0})

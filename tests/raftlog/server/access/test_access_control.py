@@ -425,7 +425,7 @@ async def test_each_request_of_kafka_is_for_its_roles_only(tmp_path):
 
 @pytest.mark.slow
 async def test_librdkafka_produces_and_consumes_with_limited_roles(tmp_path):
-    kafka = pytest.importorskip("confluent_kafka", reason="needs confluent-kafka")
+    import confluent_kafka as kafka
 
     def settings(port, caller):
         files = {"ca": "ca.pem", "certificate": f"{caller}.pem", "key": f"{caller}.key"}

@@ -1,12 +1,16 @@
 """With either `pragma foreign_keys`, migration tools leave the same rows as on `sqlite3`, or keep more."""
 
 import sqlite3
+import subprocess
+import sys
+import warnings
 from contextlib import closing, nullcontext
 from functools import partial
 
 import pytest
 
 from tests.statemachines.sql.in_process_client import LocalClient, connect
+from tests.support import ROOT
 
 SCHEMA = """
     CREATE TABLE person (id INTEGER PRIMARY KEY, name TEXT, age INTEGER);
@@ -18,13 +22,15 @@ SCHEMA = """
 
 
 def engine_of(connection):
-    sqlalchemy = pytest.importorskip("sqlalchemy")
+    import sqlalchemy
+
     url = "sqlite://" if isinstance(connection, sqlite3.Connection) else "raftlog:///unused"
     return sqlalchemy.create_engine(url, creator=lambda: connection, poolclass=sqlalchemy.StaticPool)
 
 
 def with_alembic(connection):
-    migration, operations = (pytest.importorskip(f"alembic.{name}") for name in ("migration", "operations"))
+    from alembic import migration, operations
+
     with engine_of(connection).connect() as db:
         op = operations.Operations(migration.MigrationContext.configure(db))
         with op.batch_alter_table("person", recreate="always") as batch:
@@ -37,7 +43,9 @@ def with_alembic(connection):
 
 
 def with_peewee(connection, *, atomic):
-    peewee, migrate = pytest.importorskip("peewee"), pytest.importorskip("playhouse.migrate")
+    import peewee
+    from playhouse import migrate
+
     connection.isolation_level = None
     db = peewee.SqliteDatabase("unused", factory=lambda *_, **__: connection)
     migrator = migrate.SqliteMigrator(db)
@@ -51,15 +59,19 @@ def with_peewee(connection, *, atomic):
 
 
 def with_pandas(connection, *, wrap):
-    pandas, target = pytest.importorskip("pandas"), wrap(connection)
+    import pandas as pd
+
+    target = wrap(connection)
     for table in ("person", "person", "post"):
-        frame = pandas.read_sql_query(f"select * from {table} where id = 1", target)
+        frame = pd.read_sql_query(f"select * from {table} where id = 1", target)
         frame.to_sql(table, target, if_exists="replace", index=False)
         yield
 
 
 def with_sqlite_utils(connection):
-    db = pytest.importorskip("sqlite_utils").Database(connection)
+    import sqlite_utils
+
+    db = sqlite_utils.Database(connection)
     db["person"].transform(not_null={"name"}, drop={"age"})
     yield
     db["person"].duplicate("saved")
@@ -89,17 +101,31 @@ def rows_after_each_step(connection, tool, value):
 
 
 ATOMIC_REBUILDS = ("alembic", "peewee in a transaction")
+CASES = [(tool, "off") for tool in TOOLS] + [(tool, "on") for tool in TOOLS if tool not in ATOMIC_REBUILDS]
+NUMPY_CASES = [(tool, value) for tool, value in CASES if tool.startswith(("pandas", "sqlite-utils"))]
 
 
-@pytest.mark.filterwarnings("ignore:pandas only supports SQLAlchemy")
-@pytest.mark.parametrize(
-    "tool, value",
-    [(tool, "off") for tool in TOOLS] + [(tool, "on") for tool in TOOLS if tool not in ATOMIC_REBUILDS],
-)
-def test_a_migration_leaves_the_same_rows_as_on_sqlite3(tool, value, recwarn):
-    expected = list(rows_after_each_step(sqlite3.connect(":memory:"), tool, value))
-    assert list(rows_after_each_step(connect(LocalClient(replicas=1)), tool, value)) == expected
-    assert any("post lost 2 rows" in str(each.message) for each in recwarn) == (value == "on")
+def assert_same_rows_as_on_sqlite3(tool, value):
+    with warnings.catch_warnings():
+        warnings.filterwarnings("error", "drop table")
+        warnings.filterwarnings("ignore", "pandas only supports SQLAlchemy")
+        expected = list(rows_after_each_step(sqlite3.connect(":memory:"), tool, value))
+        found = list(rows_after_each_step(connect(LocalClient(replicas=1)), tool, value))
+    assert found == expected, (tool, value, found, expected)
+    assert any(rows["post"] == [] for rows in found) == (value == "on"), (tool, value, found)
+
+
+@pytest.mark.parametrize("tool, value", [case for case in CASES if case not in NUMPY_CASES])
+def test_a_migration_leaves_the_same_rows_as_on_sqlite3(tool, value):
+    assert_same_rows_as_on_sqlite3(tool, value)
+
+
+@pytest.mark.medium
+@pytest.mark.real
+def test_pandas_and_sqlite_utils_leave_the_same_rows_as_on_sqlite3():
+    """Both load NumPy, so they get their own process. Otherwise the embedded nodes of later tests would not fork."""
+    program = f"from {__name__} import *\nfor case in NUMPY_CASES: assert_same_rows_as_on_sqlite3(*case)"
+    subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=True)
 
 
 @pytest.mark.filterwarnings("error:drop table")

@@ -13,6 +13,7 @@ import time
 from contextlib import closing, contextmanager
 from pathlib import Path
 
+import confluent_kafka as kafka
 import pytest
 
 from raftlog.admin import Operator
@@ -21,7 +22,6 @@ from raftlog.admin.members.placement import change_placement, wait_for_placement
 from raftlog.core.placement import PlacementChange
 from statemachines.topics import Topics
 
-kafka = pytest.importorskip("confluent_kafka", reason="needs confluent-kafka")
 pytestmark = [pytest.mark.real, pytest.mark.accept]
 
 HERE = Path(__file__).parent
@@ -34,7 +34,6 @@ STALLED_SECONDS = 90
 @pytest.fixture(params=["confluent_kafka", "kafka", "aiokafka", "java"])
 def command(request):
     if request.param != "java":
-        pytest.importorskip(request.param)
         return [sys.executable, HERE / "python_clients.py", request.param]
     if not shutil.which("javac"):
         pytest.skip("needs a JDK")

@@ -180,7 +180,7 @@ def test_every_request_that_is_named_is_answered_in_every_version(address):
 
 @pytest.mark.slow
 def test_librdkafka_gives_up_on_what_is_not_there(address):
-    kafka = pytest.importorskip("confluent_kafka", reason="needs confluent-kafka")
+    import confluent_kafka as kafka
     from confluent_kafka import admin
 
     brokers = {"bootstrap.servers": address, "log_level": 0}

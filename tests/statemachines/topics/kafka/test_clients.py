@@ -27,7 +27,6 @@ SETTINGS = {"cleanup.policy": "compact", "segment.bytes": str(1 << 20)}
     [("produce-and-consume-in-python", "b'one coffee'\n"), ("transactions", "b'coffee'\n")],
 )
 def test_the_examples_of_the_manual_print_the_documented_output(addresses, capsys, section, printed):
-    pytest.importorskip("confluent_kafka", reason="needs confluent-kafka")
     (example,) = blocks(f"topics#{section}", "python")
     split_list = "127.0.0.1:9092,127.0.0.1:9093,127.0.0.1:9094"
     assert split_list in example
@@ -37,7 +36,6 @@ def test_the_examples_of_the_manual_print_the_documented_output(addresses, capsy
 
 @pytest.mark.slow
 def test_the_pytest_example_of_the_manual_passes(tmp_path):
-    pytest.importorskip("confluent_kafka", reason="needs confluent-kafka")
     (text,) = (each for each in python_blocks("docs/topics.md") if each.startswith("# test_orders.py"))
     (tmp_path / "test_orders.py").write_text(text)
     assert "1 passed" in run_pytest(tmp_path, "-q", "--strict-markers")
@@ -45,7 +43,8 @@ def test_the_pytest_example_of_the_manual_passes(tmp_path):
 
 @pytest.mark.medium
 def test_librdkafka_writes_reads_and_commits(addresses):
-    kafka = pytest.importorskip("confluent_kafka", reason="needs confluent-kafka")
+    import confluent_kafka as kafka
+
     topic, failed = "confluent", []
     producer = kafka.Producer({"bootstrap.servers": addresses[0], "enable.idempotence": True, "linger.ms": 1})
     for value in VALUES:
@@ -67,7 +66,8 @@ def test_librdkafka_writes_reads_and_commits(addresses):
 @pytest.mark.slow
 @pytest.mark.raft_cluster(machine=["sql", "topics"])
 def test_topics_beside_another_machine_outlive_their_leader(raft_cluster):
-    kafka = pytest.importorskip("confluent_kafka", reason="needs confluent-kafka")
+    import confluent_kafka as kafka
+
     brokers = {"bootstrap.servers": ",".join(raft_cluster.front_ends)}
     producer = kafka.Producer({**brokers, "enable.idempotence": True})
     for at, value in enumerate(VALUES):
@@ -86,7 +86,8 @@ def test_topics_beside_another_machine_outlive_their_leader(raft_cluster):
 
 @pytest.mark.medium
 def test_kafka_python_manages_topics_and_reads_in_order(addresses):
-    kafka = pytest.importorskip("kafka", reason="needs kafka-python")
+    import kafka
+
     admin = kafka.KafkaAdminClient(bootstrap_servers=addresses[2])
     topic = "kafka-python"
     admin.create_topics({topic: {"num_partitions": 2, "replication_factor": 3}})
@@ -115,7 +116,8 @@ def test_kafka_python_manages_topics_and_reads_in_order(addresses):
 
 @pytest.mark.medium
 async def test_aiokafka_members_continue_at_the_committed_offset(addresses):
-    aiokafka = pytest.importorskip("aiokafka", reason="needs aiokafka")
+    import aiokafka
+
     topic = "aiokafka"
     async with asyncio.timeout(60):
         async with aiokafka.AIOKafkaProducer(
@@ -161,7 +163,7 @@ def size(address, topic):
 @pytest.mark.slow
 def test_all_clients_read_the_same_table(addresses):
     """Whichever way the records were compressed: each codec has a share of the changes."""
-    kafka = pytest.importorskip("confluent_kafka", reason="needs confluent-kafka")
+    import confluent_kafka as kafka
     from confluent_kafka.admin import AdminClient, NewTopic
 
     topic, table = "table", {}
@@ -188,7 +190,8 @@ def test_all_clients_read_the_same_table(addresses):
 
 
 def with_confluent(addresses, topic):
-    kafka = pytest.importorskip("confluent_kafka", reason="needs confluent-kafka")
+    import confluent_kafka as kafka
+
     client = {"bootstrap.servers": ",".join(addresses), "group.id": "none", "enable.partition.eof": True}
     consumer = kafka.Consumer(client)
     consumer.assign([kafka.TopicPartition(topic, 0, 0)])
@@ -200,7 +203,8 @@ def with_confluent(addresses, topic):
 
 
 def with_kafka_python(addresses, topic):
-    kafka = pytest.importorskip("kafka", reason="needs kafka-python")
+    import kafka
+
     part = kafka.TopicPartition(topic, 0)
     consumer = kafka.KafkaConsumer(bootstrap_servers=addresses)
     consumer.assign([part])
@@ -214,7 +218,8 @@ def with_kafka_python(addresses, topic):
 
 
 def with_aiokafka(addresses, topic):
-    aiokafka = pytest.importorskip("aiokafka", reason="needs aiokafka")
+    import aiokafka
+
     part, records = aiokafka.TopicPartition(topic, 0), []
 
     async def read():
@@ -231,7 +236,9 @@ def with_aiokafka(addresses, topic):
 
 
 def librdkafka_rounds(address, topic):
-    kafka, errors = pytest.importorskip("confluent_kafka", reason="needs confluent-kafka"), []
+    import confluent_kafka as kafka
+
+    errors = []
     options = {"bootstrap.servers": address, "enable.idempotence": True, "batch.num.messages": 20}
     producer = kafka.Producer(options)
     for _ in range(2):
@@ -243,7 +250,8 @@ def librdkafka_rounds(address, topic):
 
 
 def kafka_python_rounds(address, topic):
-    kafka = pytest.importorskip("kafka", reason="needs kafka-python")
+    import kafka
+
     with closing(
         kafka.KafkaProducer(bootstrap_servers=address, enable_idempotence=True, batch_size=300)
     ) as producer:
@@ -254,7 +262,7 @@ def kafka_python_rounds(address, topic):
 
 
 def aiokafka_rounds(address, topic):
-    kafka = pytest.importorskip("aiokafka", reason="needs aiokafka")
+    import aiokafka as kafka
 
     async def start():
         producer = kafka.AIOKafkaProducer(
@@ -276,8 +284,9 @@ def aiokafka_rounds(address, topic):
 @pytest.mark.slow
 @pytest.mark.parametrize("rounds", [librdkafka_rounds, kafka_python_rounds, aiokafka_rounds])
 def test_an_idempotent_producer_continues_in_a_recreated_topic(addresses, rounds):
-    kafka = pytest.importorskip("confluent_kafka", reason="needs confluent-kafka")
-    admins = pytest.importorskip("confluent_kafka.admin", reason="needs confluent-kafka")
+    import confluent_kafka as kafka
+    from confluent_kafka import admin as admins
+
     topic, options = rounds.__name__, {"bootstrap.servers": addresses[0]}
     admin = admins.AdminClient(options)
     for _ in rounds(addresses[0], topic):

@@ -123,9 +123,10 @@ def test_other_mechanisms_and_other_orders_are_refused(address):
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # kafka-python's, when it reads its definitions
 async def test_clients_produce_with_a_token_as_their_password(tmp_path):
-    confluent = pytest.importorskip("confluent_kafka", reason="needs confluent-kafka")
-    kafka = pytest.importorskip("kafka", reason="needs kafka-python")
-    aiokafka = pytest.importorskip("aiokafka", reason="needs aiokafka")
+    import aiokafka
+    import confluent_kafka as confluent
+    import kafka
+
     authority = str(tmp_path / "ca.pem")
     login = {"security_protocol": "SASL_SSL", "sasl_mechanism": "PLAIN", "sasl_plain_username": "shop"}
 

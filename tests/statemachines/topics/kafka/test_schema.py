@@ -116,7 +116,7 @@ DEFINED = [key for key, api in APIS.items() if not api.name.endswith("GroupHeart
 @pytest.mark.parametrize("key", DEFINED, ids=lambda key: APIS[key].name)
 def test_messages_are_as_kafka_defines_them(key):
     """kafka-python has Kafka's definitions. What it writes is read whole and written again to the same bytes."""
-    schemas = pytest.importorskip("kafka.protocol.schemas", reason="needs kafka-python")
+    from kafka.protocol import schemas
 
     api = APIS[key]
     for description, kind in ((api.request, "Request"), (api.response, "Response")):

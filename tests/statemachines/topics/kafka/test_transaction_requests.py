@@ -22,7 +22,8 @@ COMMITTED = [value for value, commit in STEPS if commit]
 
 @pytest.mark.medium
 def test_librdkafka(addresses):
-    kafka = pytest.importorskip("confluent_kafka", reason="needs confluent-kafka")
+    import confluent_kafka as kafka
+
     brokers = {"bootstrap.servers": addresses[0]}
     producer = kafka.Producer({**brokers, "transactional.id": "rd"})
     consumer = kafka.Consumer({**brokers, "group.id": "rd", "auto.offset.reset": "earliest"})
@@ -42,7 +43,8 @@ def test_librdkafka(addresses):
 
 @pytest.mark.medium
 def test_kafka_python(addresses):
-    kafka = pytest.importorskip("kafka", reason="needs kafka-python")
+    import kafka
+
     producer = kafka.KafkaProducer(bootstrap_servers=addresses, transactional_id="py")
     producer.init_transactions()
     for value, commit in STEPS:
@@ -59,7 +61,8 @@ def test_kafka_python(addresses):
 
 @pytest.mark.medium
 async def test_aiokafka(addresses):
-    kafka = pytest.importorskip("aiokafka", reason="needs aiokafka")
+    import aiokafka as kafka
+
     async with kafka.AIOKafkaProducer(bootstrap_servers=addresses, transactional_id="aio") as producer:
         for value, commit in STEPS:
             await producer.begin_transaction()
@@ -100,7 +103,8 @@ class Producer:
 
 @pytest.mark.medium
 def test_a_client_reads_that_each_end_begins_an_epoch(address):
-    protocol = pytest.importorskip("kafka.protocol.metadata", reason="needs kafka-python")
+    from kafka.protocol import metadata as protocol
+
     with Connection(address) as connection:
         connection.send(18, 3, {})
         answer = protocol.ApiVersionsResponse.decode(

@@ -22,7 +22,6 @@ from tests.support.cluster import SimulatedCluster, add, cluster_test, run_clust
 from tests.support.processes import raftlog
 from tests.support.stray_files import leave_system_files, litter
 
-pytest.importorskip("pyrage", reason="needs pyrage")
 SECRET, PUBLIC = new_key()
 PART = "groups/0/parts/a.zst.age"
 
@@ -112,8 +111,6 @@ def test_stray_files_are_not_part_of_an_archive(place: Path, key: Path) -> None:
 def test_a_second_write_keeps_an_intact_file_and_replaces_a_damaged_one(
     tmp_path: Path, is_bucket: bool
 ) -> None:
-    if is_bucket:
-        pytest.importorskip("obstore", reason="needs obstore")
     store = open_store("memory:///archive" if is_bucket else tmp_path)
     files = ArchiveFiles.open_to_write(store, Keys([PUBLIC]), 1, 1)
     assert [files.write(PART, compress(b"x")) for _ in range(2)] == [True, False]

@@ -13,7 +13,6 @@ from tests.support.cluster import SimulatedCluster, add, cluster_test
 @pytest.mark.medium
 @cluster_test()
 async def test_an_idle_state_machine_is_copied_for_the_new_key(world: SimulatedCluster, tmp_path) -> None:
-    pytest.importorskip("pyrage", reason="needs pyrage")
     place, (old, new) = tmp_path / "archive", (new_key(), new_key())
     (tmp_path / "new").write_text(new[0])
     (tmp_path / "both").write_text(f"{old[0]}\n{new[0]}")
@@ -32,7 +31,6 @@ async def test_an_idle_state_machine_is_copied_for_the_new_key(world: SimulatedC
 async def test_entries_of_an_archiver_that_died_before_its_first_snapshot_stay_usable(
     world: SimulatedCluster, tmp_path
 ) -> None:
-    pytest.importorskip("pyrage", reason="needs pyrage")
     place, (old, new) = tmp_path / "archive", (new_key(), new_key())
     (tmp_path / "new").write_text(new[0])
     (tmp_path / "both").write_text(f"{old[0]}\n{new[0]}")
