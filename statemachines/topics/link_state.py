@@ -168,6 +168,12 @@ class FillLink(_Link, frozen=True, kw_only=True, tag="fill"):
     - If the new table has fewer rows, the link continues with a warning. With at least as many rows, it continues
       without comparing them.
 
+    A new link begins at the topic's oldest record. It stops if retention or DeleteRecords removes a record that it
+    has not read, or if an unread tombstone expires (`delete.retention.ms`). Where release 0.6.0 has compacted unread
+    records, the link assumes that tombstones have expired. To continue, recreate the link, or with `create` drop the
+    table. A new link reads the whole topic again, so a table that you do not empty keeps outdated rows, and without a
+    primary key gets rows twice. If a `TableLink` writes the topic, recreate that link too, for a new snapshot.
+
     Copies of a table that another link follows:
 
     - Changes are applied in the source's order, even across partitions.
@@ -178,10 +184,8 @@ class FillLink(_Link, frozen=True, kw_only=True, tag="fill"):
     - In a table made by `create`, the source's dropped columns remain and hold nulls.
     - If a stale row holds a value that is unique in the source, the link deletes that row, and a later record
       restores it. The record is rejected instead if the index is partial or on an expression, or if the delete could
-      cascade.
+      cascade. Only a later change or snapshot of that row corrects the copy.
     - A row can reference a later row of its table only if both arrive in one batch of at most 256 kB.
-    - A link that misses tombstones keeps the deleted rows. It warns if it may have been further behind than
-      `delete.retention.ms`.
 
     Values from Debezium, with schemas:
 

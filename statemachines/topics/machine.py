@@ -28,6 +28,7 @@ from statemachines.topics.instructions import Delivery, Ends, Marker, Receipt
 from statemachines.topics.link_state import Advance, Link, Links, LinkState, LinkStatus, as_stored
 from statemachines.topics.messages import (
     Broker,
+    CleanupProgress,
     Commit,
     GroupView,
     Part,
@@ -441,6 +442,11 @@ class Topics(Machine):
         Compaction never affects the result of a command.
         """
         return self._store.compact(now)
+
+    @query(errors=[TopicsError])
+    def cleanup_progress(self, topic: str, partition: int) -> CleanupProgress:
+        """Return how far retention and compaction have got in this node's replica of a partition."""
+        return self._store.cleanup_progress(topic, partition)
 
     @query
     def cleanup_failure(self) -> str:

@@ -61,6 +61,17 @@ class Read(msgspec.Struct, frozen=True, array_like=True):
     """For `read_committed`, the aborted transactions in `records`: producer id, first offset, marker offset."""
 
 
+class CleanupProgress(msgspec.Struct, frozen=True, array_like=True):
+    """How far retention and compaction have got in one replica of a partition."""
+
+    start: int
+    """The log start offset: the first offset that is retained."""
+    compacted: int = 0
+    """The offset before which each key has only one record."""
+    purged: int = 0
+    """The offset from which every deleted key still has its tombstone."""
+
+
 class PartitionView(msgspec.Struct, frozen=True, array_like=True):
     """A partition's offsets, as in `Read`, and the size of one replica in bytes."""
 

@@ -9,7 +9,7 @@ from raftlog.extend import LogClock
 from raftlog.past.levels import RELEASE_0_5
 from statemachines.topics import snapshot
 from statemachines.topics.errors import Code, TopicsError
-from statemachines.topics.messages import Part, ProducerView, Read
+from statemachines.topics.messages import CleanupProgress, Part, ProducerView, Read
 from statemachines.topics.partitions.append_buffer import FILE_BYTES, RecordFolder
 from statemachines.topics.partitions.compaction import CompactionProcess
 from statemachines.topics.partitions.fetch import ReadPlan, run_reads
@@ -108,6 +108,12 @@ class TopicStore:
             ProducerView(id, producer.epoch, producer.sent[-1].last, log.open_since(id))
             for id, producer in log.producers().items()
         ]
+
+    def cleanup_progress(self, topic: str, partition: int) -> CleanupProgress:
+        log = self.partition(topic, partition)
+        if log.compacted is None:
+            return CleanupProgress(log.start)
+        return CleanupProgress(log.start, log.compacted.end, log.compacted.purged_end)
 
     def check_deletion_policy(self, topic: str, partition: int) -> None:
         self.partition(topic, partition)

@@ -76,3 +76,12 @@ def unique_keys(db: Database, table: str) -> list[dict[str, str]]:
     for index, column, collation in db.execute(select, (table,)).fetchall():
         indexes.setdefault(index, {})[column or ""] = collation
     return [columns for columns in indexes.values() if "" not in columns]
+
+
+def count_special_unique_indexes(db: Database, table: str) -> int:
+    """Return the number of unique indexes that `unique_keys` leaves out, as they are partial or have an expression."""
+    select = """
+        select count(distinct list.name) from pragma_index_list(?) list, pragma_index_xinfo(list.name) part
+        where list."unique" and part.key and (list.partial or part.name is null)
+    """
+    return int(db.execute(select, (table,)).fetchall()[0][0])

@@ -6,6 +6,8 @@ progress of the dead letter topic (`Cursor`).
 `in_source_order` merges the partitions into the order in which a link wrote a table's changes. Otherwise a unique
 value that moves between rows in different partitions could reach the new row first. Records of other producers have
 no order across partitions.
+
+The worker stops where the topic has lost records or tombstones that the table needs (`_check_gap`).
 """
 
 import asyncio
@@ -27,8 +29,7 @@ from statemachines.topics.links.messages import Message, StoredRecord
 from statemachines.topics.links.row_writer import NeedsAlteration, RowStatement, RowWriter
 from statemachines.topics.links.worker import COMMAND_BYTES, LinkBlocked, RecordBuffer, Worker, decode_cursor
 from statemachines.topics.machine import Topics
-from statemachines.topics.messages import Part
-from statemachines.topics.settings import DEFAULTS
+from statemachines.topics.messages import CleanupProgress
 
 Order: TypeAlias = tuple[int, ...]
 Reader: TypeAlias = Callable[[int, int], Awaitable[tuple[list[StoredRecord], int]]]
@@ -43,10 +44,6 @@ _REBUILD_SECONDS = 2.0
 _NO_SCHEMAS = (
     "Debezium's records have no schemas, so decimals, dates, times and bytes can stay encoded in columns of other "
     "types: set schemas.enable=true in Kafka Connect"
-)
-_LOST_TOMBSTONES = (
-    "the connector may have been further behind than delete.retention.ms, so the table may keep rows that were "
-    "deleted meanwhile: empty the table and create the connector again"
 )
 _UNDONE = (
     "a restore took commands out of the topics, so the table may have rows of removed records and lack "
@@ -72,7 +69,7 @@ class Offsets(msgspec.Struct, frozen=True):
 
     cluster: int = 0
     next: dict[int, int] = {}
-    """The next offset to read, by partition."""
+    """The next offset to read, by partition. Empty until the link has begun. A missing partition is read from 0."""
     delivered: int = 0
     warning: str = ""
     key: list[str] = []
@@ -81,10 +78,10 @@ class Offsets(msgspec.Struct, frozen=True):
     """The first two source tables that records of Debezium have named."""
     awaits_table: bool = False
     """Whether the table is missing, and the records from `next` on suffice to create and fill it."""
-    time: int = 0
-    """A log time of the topics, in milliseconds, at which compaction had not yet seen the records from `next` on.
+    compacted: dict[int, int] = {}
+    """By partition, the lowest `CleanupProgress.compacted` of any read since the link began. The default is 0.
 
-    The link's start also counts: a tombstone that compaction saw earlier has no older records left to delete.
+    The link needs no tombstone before that offset, because it has read no record that such a tombstone deletes.
     """
     key_use: int = 0
     """The `KeyUse` of the records so far."""
@@ -119,33 +116,25 @@ class TableSink(Worker[FillLink, Cursor]):
         await self._load_table()
         await self._resume()
         await self._handle_replacement()
+        await self._check_position()
         while True:
             await self._report_refusals()
-            now = self._now
             bounds = await self.bounds(self.link.topic)
             spans = {at: range(self._offsets.next.get(at, 0), read.stable) for at, read in enumerate(bounds)}
             self._report(spans)
             if not (pending := {at: span for at, span in spans.items() if span}):
                 await self._refill_if_dropped()
                 await self.sleep()
-                self._note_caught_up(self._now)  # the first new record ends the sleep
                 continue
             await self._load_table()
             async for records, ends in in_source_order(self._read_from, pending):
                 await self._fill(records, ends)
                 self._report(pending)
-            self._note_caught_up(now)
-
-    def _note_caught_up(self, time: int) -> None:
-        """Note that no unread record is older than the log time `time`. The next delivery stores the time."""
-        self._offsets = msgspec.structs.replace(self._offsets, time=time or self._offsets.time)
 
     async def _resume(self) -> None:
         """Load the position from the database. After a restore, rewind to where the restored topic ended."""
         sink = await self.other_end.call(Sql.open_sink, self.state.id, self.topics.node.machine_name)
         self._step, self._offsets = sink.step, decode_cursor(Offsets, sink.cursor)
-        if not (self._offsets.time and self._offsets.next):
-            self._note_caught_up(self._now)
         cursor, ends = self.cursor, [read.end for read in await self.bounds(self.link.topic)]
         if sink.step and self._offsets.cluster != self.cluster:
             await self._rewind(self._ends_at_restore(ends))
@@ -167,7 +156,10 @@ class TableSink(Worker[FillLink, Cursor]):
         warning = old_offsets.warning
         if lost := sum(old_offsets.next.values()) - sum(offsets.values()):
             warning = f"the table has the rows of up to {lost:,} records that the restored topic lacks"
-        await self._send(msgspec.structs.replace(old_offsets, next=offsets, warning=warning), ends=ends)
+        # New tombstones can take the offsets of the lost records.
+        compacted = {at: min(low, ends[at]) for at, low in old_offsets.compacted.items() if at < len(ends)}
+        rewound = msgspec.structs.replace(old_offsets, next=offsets, compacted=compacted, warning=warning)
+        await self._send(rewound, ends=ends)
 
     async def _load_table(self) -> None:
         link = self.link
@@ -236,31 +228,45 @@ class TableSink(Worker[FillLink, Cursor]):
         )
         raise LinkMoved(warning)
 
+    async def _check_position(self) -> None:
+        """Store where a new link begins, so that later losses show. Then check every partition for a gap."""
+        partitions = range(len(await self.bounds(self.link.topic)))
+        if not self._offsets.next:
+            progress = {at: await self._cleanup_progress(at) for at in partitions}
+            starts = {at: progress[at].start for at in partitions}
+            compacted = {at: progress[at].compacted for at in partitions if progress[at].compacted}
+            await self._send(msgspec.structs.replace(self._offsets, next=starts, compacted=compacted))
+        for at in partitions:
+            await self._check_gap(at, self._offsets.next.get(at, 0))
+
     async def _read_from(self, partition: int, offset: int) -> tuple[list[StoredRecord], int]:
-        (bounds,) = await self.topics.call(Topics.read, [Part(self.link.topic, partition, 0, 0)], 0)
-        start = bounds.start
-        if 0 < offset < start:
-            warning = (
-                f"{start - offset:,} records of partition {partition} were deleted before they were read"
-            )
-            self._offsets = msgspec.structs.replace(self._offsets, warning=warning)
-        records, end = await self.read(self.link.topic, partition, max(offset, start))
-        if offset and self._offsets.time and len(records) < end - max(offset, start):
-            await self._check_tombstones()
+        # Cleanup runs concurrently. So note what the read may return before the read, and what it may lack after.
+        if (lowest := self._offsets.compacted.get(partition, 0)) > offset:
+            lowest = min(lowest, (await self._cleanup_progress(partition)).compacted)
+            compacted = self._offsets.compacted | {partition: lowest}
+            self._offsets = msgspec.structs.replace(self._offsets, compacted=compacted)
+        records, end = await self.read(self.link.topic, partition, offset)
+        await self._check_gap(partition, offset)
         return records, end
 
-    async def _check_tombstones(self) -> None:
-        """Warn if a gap in the offsets may stand for tombstones that compaction has removed."""
-        (topic,) = await self.topics.call(Topics.topics, [self.link.topic])
-        settings = DEFAULTS | topic.settings
-        behind_ms = self._now - self._offsets.time
-        if "compact" in settings["cleanup.policy"] and behind_ms > int(settings["delete.retention.ms"]):
-            self._offsets = msgspec.structs.replace(self._offsets, warning=_LOST_TOMBSTONES)
+    async def _check_gap(self, partition: int, offset: int) -> None:
+        """Raise `LinkBlocked` if a partition has lost records, or tombstones that the table needs, from `offset` on."""
+        progress = await self._cleanup_progress(partition)
+        if progress.start > offset:
+            loss = f"the records at offsets {offset} to {progress.start - 1} were deleted"
+        elif progress.purged > max(offset, self._offsets.compacted.get(partition, 0)):
+            loss = f"tombstones before offset {progress.purged} expired (delete.retention.ms)"
+        else:
+            return
+        await self._report_refusals()
+        await self._refill_if_dropped()
+        raise LinkBlocked(
+            f"in partition {partition} of {self.link.topic}, {loss} before the connector read them: remove the "
+            f"connector, empty {self.link.table}, and create the connector again to copy what the topic still has"
+        )
 
-    @property
-    def _now(self) -> int:
-        """The log time of the topics in milliseconds, or 0 if this node does not lead them."""
-        return (self.topics.node.log_time(0) or 0) // 1000
+    async def _cleanup_progress(self, partition: int) -> CleanupProgress:
+        return await self.topics.call(Topics.cleanup_progress, self.link.topic, partition)
 
     async def _fill(self, records: list[StoredRecord], ends: dict[int, int]) -> None:
         """Write records, and advance to the offsets `ends` with the last record."""

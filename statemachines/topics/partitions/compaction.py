@@ -92,6 +92,8 @@ class Compactor:
     def __init__(self, offset_map: OffsetMap, clock: TombstoneClock, aborted: Container[Batch] = ()) -> None:
         self.horizon = 0
         """The latest delete horizon among the retained tombstones, in milliseconds, or 0 if none is pending."""
+        self.purged = 0
+        """The offset after the last expired tombstone that was removed as its key's newest record, or 0."""
         self._offset_map = offset_map
         self._clock = clock
         self._aborted = aborted
@@ -142,14 +144,18 @@ class Compactor:
     def _keeps(self, record: Record, batch: Batch) -> bool:
         if record.key is None:  # written before compaction was enabled
             return True
+        offset = batch.offset + record.offset_delta
+        if self._offset_map.offsets.get(_key_digest(record.key), -1) > offset:
+            return False
         if (
             record.is_tombstone
             and batch.delete_horizon is not None
             and batch.delete_horizon <= self._clock.now
             and self.all_readable
         ):
+            self.purged = max(self.purged, offset + 1)
             return False
-        return self._offset_map.offsets.get(_key_digest(record.key), -1) <= batch.offset + record.offset_delta
+        return True
 
     def _horizon(self, survivors: Sequence[Record], batch: Batch) -> int | None:
         """Return the delete horizon for a batch with the remaining records.
@@ -179,7 +185,7 @@ class CompactionJob:
         """
         assert partition.compacted is not None, "the partition's topic must be compacted"
         self._partition = partition
-        self._start = partition.compacted.end
+        self._start, self._purged = partition.compacted.end, partition.compacted.purged_end
         self._old = partition.compactable_segments(until)
         self._aborted = aborted_within(partition.aborted, 0, partition.offset_after(len(self._old)))
         self._groups = list(_merge_groups(self._old, max_segment_bytes))
@@ -200,13 +206,13 @@ class CompactionJob:
                 self._partition.build_merged_segment(group, _receive_stream(worker.receive))
                 for group in self._groups
             ]
-            horizon, all_readable = worker.receive(tuple[int, bool])
+            horizon, purged, all_readable = worker.receive(tuple[int, int, bool])
         except BaseException:
             worker.kill()  # unblocks the sender thread
             raise
         finally:
             sender.join()
-        self._result = new_segments, Compacted(end, horizon), all_readable
+        self._result = new_segments, Compacted(end, horizon, purged=max(purged, self._purged)), all_readable
 
     def install(self) -> bool:
         """Replace the partition's segments if `run` has succeeded, and return whether it has."""
@@ -327,7 +333,7 @@ def _compact_partition(
     compactor = Compactor(offset_map, clock, aborted)
     for _ in range(groups):
         _send_stream(parent.send, compactor.run(_receive_stream(parent.receive)))
-    parent.send((compactor.horizon, compactor.all_readable))
+    parent.send((compactor.horizon, compactor.purged, compactor.all_readable))
 
 
 def _merge_groups(segments: Sequence[Segment], max_bytes: int) -> Iterator[list[Segment]]:

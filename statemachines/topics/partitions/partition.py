@@ -46,6 +46,13 @@ class Compacted(msgspec.Struct, frozen=True, array_like=True):
     """The `tombstone_time` at which all tombstones before `end` have expired, or 0 if there are none."""
     skipped_ms: int = 0
     """The sum of the gaps between terms. Delete horizons are stored in batches, where they cannot be shifted."""
+    purged: int | None = None
+    """The offset after the last tombstone that has expired, or None if no pass has recorded that offset."""
+
+    @property
+    def purged_end(self) -> int:
+        """The offset from which every deleted key still has its tombstone. Passes of 0.6.0 leave `purged` unset."""
+        return self.end if self.purged is None else self.purged
 
     def tombstone_time(self, now: int) -> int:
         """Convert a log time to the clock of this partition's delete horizons. Both are in milliseconds."""
@@ -86,8 +93,9 @@ class PartitionState(msgspec.Struct, frozen=True, array_like=True):
     def encodable(self) -> PartitionState:
         """Return the state without unused optional fields, since replicas and replays compare the bytes."""
         state = self
-        if self.compacted is not None and not self.compacted.skipped_ms:
-            state = msgspec.structs.replace(state, compacted=(self.compacted.end, self.compacted.horizon))
+        if self.compacted is not None and self.compacted.purged is None:
+            fields = msgspec.structs.astuple(self.compacted)[: 3 if self.compacted.skipped_ms else 2]
+            state = msgspec.structs.replace(state, compacted=fields)
         if not are_legacy(self.producers):
             return state
         producers = {id: (producer.epoch, producer.sent) for id, producer in self.producers.items()}

@@ -157,12 +157,26 @@ async def test_a_unique_index_is_added_while_a_duplicate_is_undelivered(fix):
     await assert_equal(world)
 
 
+@pytest.mark.parametrize("key", ["(name) where id > 0", "(lower(name))"])
+async def test_a_snapshot_restores_the_row_that_a_new_partial_or_expression_index_has_rejected(key):
+    world = source(KEYS["id"], KEYS["id"])
+    await world.settle()
+    world.sql("insert into t values (5, 'a'); update t set name = 'z' where id = 1")
+    for db in ("sql", "copy"):
+        world.sql(f"create unique index by_name on t {key}", db=db)
+    await world.settle()
+    assert world.rows(ALL, "copy") == world.rows(ALL)
+    assert ["UNIQUE" in reason for _, reason in world.refusals()] == [True]
+
+
 @pytest.mark.parametrize(
     "level, script, snapshots",
     [
         (11, f"{UNIQUE_INDEX}; {UNIQUE_INDEX}", 2),
         (10, UNIQUE_INDEX, 1),
         (11, f"{UNIQUE_INDEX} where id > 1", 1),
+        (12, f"{UNIQUE_INDEX} where id > 1; {UNIQUE_INDEX}", 2),
+        (12, "create table u (n); create unique index by_n on u (n) where n", 1),
         (11, "create table u (n); create unique index by_n on u (n)", 1),
     ],
 )
@@ -286,45 +300,6 @@ async def test_a_column_with_a_name_of_the_row_id_is_no_key(columns):
     await assert_equal(world)
     world.sql("update t set name = 'y' where id = 2; delete from t where id = 1")
     await assert_equal(world)
-
-
-@pytest.mark.parametrize("hours", [23, 25])
-async def test_a_copy_warns_if_it_may_have_missed_tombstones(hours, monkeypatch):
-    world = source(KEYS["id"])
-    await world.settle()
-    await pause_sink(world, lambda: world.sql("delete from t where id = 1"))
-    world.time += hours * 3_600_000_000
-    hide_compacted(world, monkeypatch)
-    await world.settle()
-    assert ("delete.retention.ms" in world.status("in").warning) == (hours > 24)
-
-
-@pytest.mark.parametrize(
-    "idle_hours, hours_per_record, warns", [(0, 9, True), (0, 7, False), (100, 0, False)]
-)
-async def test_a_slow_copy_warns_if_it_may_have_missed_tombstones(
-    idle_hours, hours_per_record, warns, monkeypatch
-):
-    async def read(self, topic, partition, offset):
-        """Return one record at a time, and no tombstone."""
-        records, _ = await super(TableSink, self).read(topic, partition, offset)
-        record = next(record for record in records if record.message.value is not None)
-        world.time += hours_per_record * 3_600_000_000
-        return [record], record.offset + 1
-
-    world = FakeLinkCluster()
-    world.topics.run(Topics.create, "t", 1, {"cleanup.policy": "compact"})
-    world.sql(CREATE, db="copy")
-    world.fill()
-    world.produce((b"1", {"id": 1}))
-    async with world.running():
-        await asyncio.sleep(3)
-        monkeypatch.setattr(TableSink, "read", read)
-        world.time += idle_hours * 3_600_000_000
-        world.produce((b"2", {"id": 2}), (b"3", {"id": 3}), (b"1", None), (b"4", {"id": 4}))
-        await asyncio.sleep(3)
-    assert world.rows("select id from t", "copy") == [[1], [2], [3], [4]]
-    assert ("delete.retention.ms" in world.status("in").warning) == warns
 
 
 SELF_REFERENCE = """

@@ -87,21 +87,18 @@ async def test_only_committed_records_arrive():
 
 
 @pytest.mark.medium
-async def test_batches_that_are_compressed_broken_too_large_or_gone():
+async def test_batches_that_are_compressed_broken_or_too_large():
     world = FakeLinkCluster()
     world.fill(create=True)
     world.topics.run(Topics.append, "t", 0, batch({"n": 1}, attributes=1))
     world.topics.run(Topics.append, "t", 0, batch({"n": 2}, attributes=4))
     world.topics.run(Topics.append, "t", 0, batch({"n": "x" * 2_000_000}, attributes=1))
-    await world.settle()
-    world.produce((None, {"n": 4}), (None, {"n": 5}))
-    world.topics.run(Topics.delete_records, "t", 0, 4)
+    world.produce((None, {"n": 5}))
     await world.settle()
     assert world.rows("select n from t", "copy") == [[1], [5]]
     (_, broken), (_, large) = world.refusals()
     assert broken.startswith("its batch cannot be read")
     assert large.startswith("its row has 2,000,0")
-    assert "1 records of partition 0 were deleted" in world.status("in").warning
 
 
 async def test_a_fault_of_the_table_or_the_schema_refuses_no_record():
