@@ -111,12 +111,11 @@ class _Active(threading.local):
 active: Final = _Active()
 _RUN: Final = Scope.run.__code__
 _IMPLEMENTATION: Final = frozenset(
-    (
-        "raftlog.util.clock",
-        *(f"{__package__}.{name}" for name in ("scope", "clocks", "randomness", "effects")),
-    )
+    f"{__package__}.{name}" for name in ("scope", "clocks", "randomness", "effects")
 )
-"""The modules that need the original functions: to implement their replacements, or to time each call of a node."""
+"""The modules that need the original functions to implement their replacements."""
+_NODE_CLOCK: Final = "raftlog.util.clock"
+"""The module with which a node times each call. Only a guard cares about its calls, so they skip the other scopes."""
 
 
 def run_outside[R](work: Callable[..., R], /, *args: Any) -> R:
@@ -131,9 +130,11 @@ def hook_for(source: Source, original: Callable[..., Any]) -> Callable[..., Any]
         if (scope := active.scope) is None or (frame := sys._getframe().f_back) is None:
             return original(*args, **kwargs)
         outside = None
-        if frame.f_globals.get("__name__") not in _IMPLEMENTATION:
-            outside = scope.outside_for(source, frame)
-            if outside is None and (guard := active.guard) is not None and guard is not scope:
+        if (module := frame.f_globals.get("__name__")) not in _IMPLEMENTATION:
+            guard = active.guard
+            if scope is not guard and module != _NODE_CLOCK:
+                outside = scope.outside_for(source, frame)
+            if outside is None and guard is not None:
                 outside = guard.outside_for(source, frame)
         if outside is None:
             return original(*args, **kwargs)
