@@ -1,7 +1,7 @@
 """`ClientRequests`: passes the commands, reads and queries of clients to a node's replicas, or rejects them."""
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from operator import attrgetter, itemgetter
 from typing import cast
@@ -21,7 +21,7 @@ from raftlog.node.applying.queries import ASK_AGAIN, Answer, Answers, LateResult
 from raftlog.node.calls.batches import Done
 from raftlog.node.calls.read_queue import ReadDone
 from raftlog.node.calls.signature_check import without_stamp
-from raftlog.node.calls.watches import LonePoller, Poll, Watches, deliver_replies, size_of_polls
+from raftlog.node.calls.watches import Poll, Watches, deliver_replies, size_of_polls
 from raftlog.node.context import NodeContext
 from raftlog.node.drain import Drain
 from raftlog.node.group_manager import GroupManager
@@ -243,11 +243,6 @@ class ClientRequests:
             return SEALED
         count = partial(self._count_query, group, (machine, body), self._clock.monotonic())
         return replica.reads.query(machine, body, ask_again, caller, count)
-
-    def poll(self, group: GroupId, query: Query, caller: QueryCaller, done: Callable[[Result], None]) -> bool:
-        """Hold a query until its result differs from `Query.seen`. Return False if it must run as an ordinary query."""
-        assert query.seen is not None, "an ordinary query was passed as a poll"
-        return not self.hold_polls(group, [Poll(LonePoller(caller, done), 0, query, query.seen)])
 
     def hold_polls(self, group: GroupId, polls: Sequence[Poll]) -> Sequence[Poll]:
         """Hold polls until their results differ. Return the polls that must run as ordinary queries instead."""

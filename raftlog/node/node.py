@@ -314,7 +314,6 @@ class Node:
         self.offer_witnesses = requests.offer_witnesses
         self.report_leader = requests.report_leader
         self.query = requests.query
-        self.poll = requests.poll
         self.hold_polls = requests.hold_polls
         self.on_caller_left = requests.on_caller_left
         self.query_many = requests.query_many

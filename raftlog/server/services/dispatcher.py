@@ -37,6 +37,7 @@ from raftlog.machine.shard_key import NotShardable
 from raftlog.machine.state_machine import MACHINE, SESSIONS
 from raftlog.node import Node
 from raftlog.node.applying.queries import Answer
+from raftlog.node.calls.watches import LonePoller, Poll
 from raftlog.node.extension import CallObserver
 from raftlog.server.access import AccessRole, Permit
 from raftlog.server.access.access_control import is_only_for_nodes, reveals_stored_data
@@ -427,8 +428,8 @@ class Dispatcher:
         answer: Answer | None = rejection or mismatched.get(0)
         if answer is None and seen is not None:
             changed = asyncio.get_running_loop().create_future()
-            done = partial(_resolve, changed)
-            if self.node.poll(group, msgspec.structs.replace(query, seen=seen), caller, done):
+            poll = Poll(LonePoller(caller, partial(_resolve, changed)), 0, query, seen)
+            if not self.node.hold_polls(group, [poll]):
                 answer = changed
         if answer is None:
             answer = self.node.query(group, MACHINE, query.body, caller)

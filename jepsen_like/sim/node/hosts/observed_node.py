@@ -37,17 +37,16 @@ from raftlog.core.witnesses import Witnesses
 from raftlog.deploy.deployer import deployer_of
 from raftlog.machine.applying.applier import Applier
 from raftlog.machine.applying.code_gate import CodeGate
-from raftlog.machine.optional.leader_view import QueryCaller
 from raftlog.machine.result import Result
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node import Node
 from raftlog.node.calls.read_queue import ReadDone
+from raftlog.node.calls.watches import Poll, Poller, Reply
 from raftlog.node.log_writer import DurabilityListener, LogWriter
 from raftlog.node.replica import Replica
 from raftlog.node.reporting.conditions import Notice
 from raftlog.shards.extension import Shards
 from raftlog.storage.snapshots import Manifest
-from raftlog.transport.client.frames import Query
 from raftlog.transport.client.watching import RESULT_KINDS, UNCHANGED
 from raftlog.transport.peer.port import Forward, ForwardReply, Frame, Pulses
 
@@ -91,7 +90,7 @@ class ObservedNode(Node):
         )
         self._heartbeats.receive = partial(self._receive_heartbeats, self._heartbeats.receive)  # type: ignore[method-assign]
         self.read_witnessed = partial(self._count_witnessed, self.read_witnessed)
-        self.poll = partial(self._observe_poll, self.poll)
+        self.hold_polls = partial(self._observe_polls, self.hold_polls)
         context.decisions.process_started(self._id)
 
     async def __aenter__(self) -> Self:
@@ -160,17 +159,15 @@ class ObservedNode(Node):
             trace.count("event/witnessed-at-stale-leader")
         return True
 
-    def _observe_poll(
+    def _observe_polls(
         self,
-        poll: Callable[..., bool],
+        hold_polls: Callable[[GroupId, Sequence[Poll]], Sequence[Poll]],
         group: GroupId,
-        query: Query,
-        caller: QueryCaller,
-        done: Callable[[Result], None],
-    ) -> bool:
+        polls: Sequence[Poll],
+    ) -> Sequence[Poll]:
         """Check that a held poll gets a result only while the replica's state may be passed on (F7)."""
-        if (replica := self.replicas.get(group)) is None:
-            return poll(group, query, caller, done)
+        if not polls or (replica := self.replicas.get(group)) is None:
+            return hold_polls(group, polls)
         fence, trace = replica.raft.state.fence, self._context.trace
 
         def check(result: Result) -> None:
@@ -182,11 +179,11 @@ class ObservedNode(Node):
                     self._context.fail_run(self._context.groups[group].with_name(problem))
                 if not replica.raft.leads:
                     trace.count("event/watched-at-follower")
-            done(result)
 
         if fence.active:
             trace.count("event/poll-at-fenced-replica")
-        return poll(group, query, caller, check)
+        pollers = {poll.poller: _ObservedPoller(poll.poller, check) for poll in polls}
+        return hold_polls(group, [replace(poll, poller=pollers[poll.poller]) for poll in polls])
 
     def open_group(self, group: GroupId, machine: Callable[[], StateMachine]) -> None:
         if self.wal.listed.cluster is not None and not self._silent:
@@ -524,3 +521,19 @@ class _ObservedReplica:
     def on_durable(self, ready: Ready) -> None:
         self._observer.synced(self._write, healed=ready.healed)
         self._replica.on_durable(ready)
+
+
+class _ObservedPoller(Poller):
+    """A poller whose results pass a check before it gets them."""
+
+    def __init__(self, poller: Poller, check: Callable[[Result], None]) -> None:
+        self._poller = poller
+        self._check = check
+
+    def is_waiting(self, number: int) -> bool:
+        return self._poller.is_waiting(number)
+
+    def on_replies(self, replies: Sequence[Reply]) -> None:
+        for _, result in replies:
+            self._check(result)
+        self._poller.on_replies(replies)
