@@ -850,7 +850,7 @@ class _Models(Form):
 
     @cached_property
     def _serializer(self) -> Any:
-        """The adapter's serializer, except that it keeps NaN and infinity in untyped fields, instead of writing null."""
+        """The adapter's serializer, except that it writes no null for NaN and infinity in untyped fields."""
         from pydantic_core import SchemaSerializer
 
         settings = getattr(self._annotation, "model_config", {})

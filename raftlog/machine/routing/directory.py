@@ -68,7 +68,7 @@ class ServedMachine(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def machine_name(self) -> str:
         """The name of the group's layout: see `ListedGroup.machine_name`."""
-        return self.name.partition(".")[0]
+        return GroupName.parse(self.name).layout
 
     def emits(self, kinds: Collection[str]) -> bool:
         """Return whether the state machine emits all these event types. Module names, which may differ, are ignored."""

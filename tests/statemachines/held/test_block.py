@@ -12,31 +12,13 @@ import pytest
 from raftlog import CallFailed, CallUnknown, Client, SessionLost
 from statemachines.held import Holder, LockBusy, LockLost, held, holder_of, watch_holder
 from statemachines.lock import Lock, Locks
-from tests.support.cluster import SimulatedCluster, client_of, cluster_test, leader_of
+from tests.statemachines.held.waiters import enter, locks_test, now, until_waiting
+from tests.support.cluster import SimulatedCluster, client_of, leader_of
 from tests.support.polling import until
-
-locks_test = cluster_test(machine=Locks)
-
-
-def now() -> float:
-    return asyncio.get_running_loop().time()
 
 
 def cut_off(world: SimulatedCluster, name: str) -> None:
     world.network.isolate(name, [host.name for host in world.hosts])
-
-
-async def enter(client: Any, **options: Any) -> tuple[int, float]:
-    """The token and the time of a block that does nothing."""
-    async with held(client, "a", **options) as lock:
-        return lock.token, now()
-
-
-async def until_waiting(client: Client, count: int) -> None:
-    async def has_count() -> bool:
-        return (await client.call(Locks.holding, "a")).waiting == count
-
-    await until(has_count, what=f"{count} waiters")
 
 
 class Tampered:

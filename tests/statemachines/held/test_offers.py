@@ -6,7 +6,7 @@ from typing import Any
 from raftlog import Client, Subscription
 from statemachines.held import held, offers
 from statemachines.held.offers import LINGER_SECONDS, Offers
-from tests.statemachines.held.test_block import enter, locks_test, now, until_waiting
+from tests.statemachines.held.waiters import enter, locks_test, now, until_waiting
 from tests.support.cluster import SimulatedCluster, client_of, leader_of
 
 

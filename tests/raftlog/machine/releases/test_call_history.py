@@ -11,6 +11,7 @@ from raftlog.machine.releases.call_history import call_history, removed_paths, r
 from raftlog.machine.releases.command_catalog import encode_catalog
 from raftlog.machine.releases.remembered_results import RememberedResults
 from raftlog.machine.result import Kind, Result
+from tests.raftlog.machine.releases.deployments import deployment_after
 from tests.support.codes import code_named
 
 
@@ -62,15 +63,6 @@ def till_returning(receipt: type) -> type[Machine]:
         def pay(self) -> receipt: ...
 
     return Till
-
-
-def deployment_after(*machines: type[Machine]) -> Deployment | None:
-    """Deploy each class as a new code."""
-    deployment = None
-    for index, machine in enumerate(machines, 1):
-        code = code_named(f"Till{index}")
-        deployment = Deployment(code, index, 0, names=call_history(machine, code, deployment, b""))
-    return deployment
 
 
 def test_a_result_whose_fields_have_moved_counts_as_replaced() -> None:

@@ -13,7 +13,7 @@ from raftlog.machine.applying.applier import Applier
 from raftlog.machine.builtin.idempotency import key_fields
 from raftlog.machine.result import Kind, Result
 from raftlog.machine.state_machine import MACHINE
-from tests.raftlog.machine.releases.test_call_history import deployment_after
+from tests.raftlog.machine.releases.deployments import deployment_after
 from tests.support.logs import Log, snapshot
 
 VALUES = {"net": 100, "tax": 19, "tip": 5}
