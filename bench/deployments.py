@@ -30,6 +30,7 @@ from bench.harness.ranges import Range, range_of
 from bench.harness.writers import Writers
 from raftlog import Client
 from raftlog.admin import Operator, StatusReply, Unreachable
+from raftlog.admin.bootstrap import awaits_restart
 from raftlog.admin.local_cluster import restart_rank
 from raftlog.admin.reports.deployments import is_standby
 from raftlog.admin.reports.redundancy import wait_for_verdict
@@ -118,6 +119,7 @@ class Subject:
             for first in range(start, entries, _FILL_ROWS):
                 await client.call(self._put, first, min(_FILL_ROWS, entries - first), 0)
             for address in self.nodes.addresses:
+                await wait_for_status(operator, address, _has_hash_seed, PATIENCE)
                 await snapshot(operator, address)
 
     async def restart(self, entries: int, *, changes_code: bool) -> Wait:
@@ -176,6 +178,11 @@ async def snapshot(operator: Operator, address: str) -> None:
 
 def is_ready(node: StatusReply) -> bool:
     return node.serving and not node.why_not_ready
+
+
+def _has_hash_seed(node: StatusReply) -> bool:
+    """Return whether a new node has restarted itself with the cluster's hash seed."""
+    return is_ready(node) and not awaits_restart(node)
 
 
 def _runs_its_code(node: StatusReply) -> bool:
