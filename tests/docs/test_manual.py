@@ -70,7 +70,14 @@ def test_the_manual_stays_short() -> None:
     """A detail belongs in the message, the help or the docstring where a user meets it."""
     texts = [file.read_text(encoding="utf-8") for file in ROOT.glob("docs/*.md")]
     assert len(texts) <= 40
-    assert sum(len(text.split()) for text in texts) <= 42_000
+    assert sum(len(text.split()) for text in texts) <= 38_000
+
+
+def test_the_contributors_pages_stay_short() -> None:
+    """A detail of one module belongs in that module's docstring."""
+    patterns = "ARCHITECTURE.md", "CONTRIBUTING.md", "docs/contributing/*.md", "raftlog/*/DESIGN.md"
+    texts = [file.read_text(encoding="utf-8") for pattern in patterns for file in ROOT.glob(pattern)]
+    assert sum(len(text.split()) for text in texts) <= 28_000
 
 
 @pytest.mark.parametrize(
