@@ -10,7 +10,13 @@ import grpc
 import grpc.aio
 
 from raftlog.admin.methods import AdminMethod
-from raftlog.transport.grpc_errors import DENIED, GRPC_FAILURES, connection_lost, end_reason
+from raftlog.transport.grpc_errors import (
+    DENIED,
+    GRPC_FAILURES,
+    HOST_NOT_IN_CERTIFICATE,
+    connection_lost,
+    end_reason,
+)
 from raftlog.transport.grpc_options import open_channel
 from raftlog.transport.limits import TransportLimits
 from raftlog.transport.tls import TlsFiles
@@ -105,7 +111,7 @@ class GrpcAdminPort:
 
 def error_for_status(address: str, code: grpc.StatusCode, reason: str) -> Unreachable | Refused:
     """Return the error that stands for the status with which a request to `address` failed."""
-    if code in _NO_ANSWER_CODES:
+    if code in _NO_ANSWER_CODES or reason == HOST_NOT_IN_CERTIFICATE:
         return (StillExporting if STILL_EXPORTING in reason else Unreachable)(address, reason)
     if code is grpc.StatusCode.NOT_FOUND:
         return Absent(f"{address}: {reason}")

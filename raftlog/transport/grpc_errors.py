@@ -80,6 +80,12 @@ _NOT_RESOLVED = re.compile(
     r"\Aerrors resolving .*address lookup failed for \S+: (?P<why>[^\]]*)\]*\Z", re.DOTALL
 )
 _TLS = re.compile(r"\ATls handshake failed .*?(?:OPENSSL_internal:)(?P<why>.*?)(?:: OK)?\Z", re.DOTALL)
+HOST_NOT_IN_CERTIFICATE = "its certificate does not list this host as a subject alternative name"
+"""A client's own finding, although gRPC reports it with the status of a denied request."""
+_REWORDED = {
+    "call host does not match SSL server name": HOST_NOT_IN_CERTIFICATE,
+    "missing selected ALPN property": "this port does not speak gRPC, so it may be a node's HTTP port",
+}
 
 
 def simplify_details(details: str | None) -> str:
@@ -93,7 +99,7 @@ def simplify_details(details: str | None) -> str:
         return "it closed the connection (it may have too many, or want TLS, no TLS, or a certificate of its authority)"
     if match := _TLS.match(text):
         return f"the TLS handshake failed ({match['why']})"
-    return text
+    return next((ours for theirs, ours in _REWORDED.items() if text.removesuffix(".").endswith(theirs)), text)
 
 
 def set_status(context: grpc.aio.ServicerContext[Any, Any], code: grpc.StatusCode, reason: object) -> None:

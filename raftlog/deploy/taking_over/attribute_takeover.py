@@ -169,8 +169,8 @@ class AttributeTakeover:
                 raise SnapshotRefused(f"{self._cls.name} could not restore its state: {reason}") from error
             what = "rows" if name in self._saving.table_names else "value"
             remedy = (
-                "Let the annotation allow what is stored or add ConvertedFrom, and give new fields a constant "
-                f"default, or {WRITE_MIGRATION}"
+                "Let the annotation allow what is stored or add ConvertedFrom, mark a renamed field with RenamedFrom, "
+                f"and give new fields a constant default, or {WRITE_MIGRATION}"
             )
             if function := self._meanings.lost_conversion(name):
                 remedy = f"The values were converted by {function}(), and nothing converts back: keep ConvertedFrom"

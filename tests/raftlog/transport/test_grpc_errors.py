@@ -13,6 +13,14 @@ LAST = "failed to connect to all addresses; last error: "
         (None, ""),
         ("node 3 is closing", "node 3 is closing"),
         (
+            "call host does not match SSL server name",
+            "its certificate does not list this host as a subject alternative name",
+        ),
+        (
+            LAST + "UNKNOWN: ipv4:127.0.0.1:1: Cannot check peer: missing selected ALPN property.",
+            "this port does not speak gRPC, so it may be a node's HTTP port",
+        ),
+        (
             LAST + "UNKNOWN: ipv4:127.0.0.1:1: Failed to connect to remote host: Connection refused",
             "Connection refused",
         ),
