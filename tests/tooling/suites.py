@@ -14,7 +14,7 @@ import pytest
 LIST = Path(__file__).with_name("not_quick.txt")
 FAILOVER = "tests/raftlog/cli/test_demo.py::test_the_demo_loses_its_leader_and_no_write"
 """The test that kills the leader of three real nodes. It is quick whatever it costs."""
-QUICK_SHARE = 0.1
+QUICK_SHARE = 0.07
 """The quick suite's share of the processor time of all unmarked tests."""
 _HEADER = "# Written by `make test-times`: the files and tests that `make test` leaves to `make test-slow`.\n"
 _USERS_PER_FIXTURE = 5
