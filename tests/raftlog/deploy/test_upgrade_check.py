@@ -404,7 +404,10 @@ async def with_leader(change, *arguments, **options) -> None:
 
 
 @pytest.mark.slow
-async def test_a_shard_without_a_quorum_keeps_only_its_own_check_waiting(shop: Edit, tmp_path: Path) -> None:
+async def test_a_shard_without_a_quorum_keeps_only_its_own_check_waiting(
+    shop: Edit, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("raftlog.node.health.node_health._LEADERLESS_TIMEOUTS", 4)
     sharded = {"@command\n    def bill": '@command(shard_by="number")\n    def bill'}
     ports, old = reserve_ports(3), shop(Change(sharded))
     async with AsyncExitStack() as stack:
