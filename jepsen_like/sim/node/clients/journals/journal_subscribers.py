@@ -96,8 +96,10 @@ def _may_lack_events(world: World, caller: Caller) -> bool:
     if any(split.finished_at and split.keep_parents <= world.plan.span for split in world.listed.splits):
         return True
     counts = world.trace.counts
-    # A damaged node gets a snapshot even if the plan has none, and a probe cannot turn to another node.
-    if caller.probed_host is not None and counts["fault/damage"] and counts["event/snapshot-installed"]:
+    # A node gets a snapshot even if the plan has none, if it is damaged or has never had the code before a switch.
+    # A probe cannot turn to another node.
+    needs_peers_state = counts["fault/damage"] or counts["event/code-switched"]
+    if caller.probed_host is not None and needs_peers_state and counts["event/snapshot-installed"]:
         return True
     # So does a fenced node.
     if caller.probed_host is not None and counts["effect/fenced"]:
