@@ -140,7 +140,11 @@ class Deploy(ServerExtension):
             return self.deployers[group].has_whole_log
         if not (node.serves(group) and node.is_group_serving(group)):
             return False
-        return await future_of_callback(partial(node.read, group, Level.LINEARIZABLE)) is None
+        read = future_of_callback(partial(node.read, group, Level.LINEARIZABLE))
+        # An entry may make the node a standby. The read would then wait for the switch, which waits for this check.
+        while not (read.done() or node.stands_by(group)):
+            await asyncio.wait([read], timeout=_RETRY_SECONDS)
+        return read.done() and read.result() is None
 
     def mark_checked(self, group: GroupId) -> None:
         """Record that the changed class of a group has passed its check, or that the group is gone."""
