@@ -96,17 +96,18 @@ def _may_lack_events(world: World, caller: Caller) -> bool:
     if any(split.finished_at and split.keep_parents <= world.plan.span for split in world.listed.splits):
         return True
     counts = world.trace.counts
-    # A node gets a snapshot even if the plan has none, if it is damaged or has never had the code before a switch.
-    # A probe cannot turn to another node.
-    needs_peers_state = counts["fault/damage"] or counts["event/code-switched"]
-    if caller.probed_host is not None and needs_peers_state and counts["event/snapshot-installed"]:
-        return True
-    # So does a fenced node.
-    if caller.probed_host is not None and counts["effect/fenced"]:
-        return True
-    # So does a node in a deployment. With a full disk it has events only in memory, and loses them when it is killed.
-    if caller.probed_host is not None and counts["fault/disk-full"] and counts["event/code-switched"]:
-        return True
+    if caller.probed_host is not None:
+        # A probe cannot turn to another node, and its node may get a snapshot even if the plan has none.
+        has_switched = counts["event/code-switched"]
+        # A damaged node gets one, and so does a node that has never had the code before a switch.
+        if (counts["fault/damage"] or has_switched) and counts["event/snapshot-installed"]:
+            return True
+        # So does a fenced node.
+        if counts["effect/fenced"]:
+            return True
+        # During a deployment, a node with a full disk has events only in memory, and loses them when it is killed.
+        if counts["fault/disk-full"] and has_switched:
+            return True
     return bool(
         world.plan.snapshot.entries and (counts["event/snapshot-installed"] or counts["fault/damage"])
     )
