@@ -11,10 +11,10 @@ from contextlib import contextmanager, nullcontext
 from raftlog import Database
 from raftlog.extend import AnswerLater, SqlStatement
 from raftlog.past.levels import RELEASE_0_5, RELEASE_0_6
-from statemachines.sql.links.columns import count_special_unique_indexes, unique_keys
 from statemachines.sql.links.replaced_tables import note_removal
 from statemachines.sql.links.sources import add_source_triggers, recorded_sources, request_snapshot
 from statemachines.sql.links.trigger_bodies import STORED_ROW, trigger_bodies
+from statemachines.sql.links.unique_indexes import FINGERPRINT_LEVEL, unique_indexes
 from statemachines.sql.subscribers import (
     DELETE,
     GAP,
@@ -34,8 +34,6 @@ _MAX_COLUMNS = 990
 _OWN_TRIGGERS = "from sqlite_schema where type = 'trigger' and name like 'raftlog~_changes~_%' escape '~'"
 WAIT_SECONDS = 5.0
 """How long a subscriber's long poll waits for a change before it returns an empty page."""
-_SPECIAL_INDEX_LEVEL = 12
-"""The first level at which a partial or expression unique index starts a new snapshot of a source."""
 
 
 class ChangeRecorder:
@@ -218,21 +216,19 @@ def _create_unique_index(db: Database, work: Callable[[], sqlite3.Cursor]) -> No
 
     A link labels its records with the unique keys at the time of delivery, and a copy evicts the rows that conflict
     with such a record. An undelivered change from before the index can evict a valid row, which the snapshot restores.
-    A partial or expression index evicts nothing, so the copy rejects such a change, and the snapshot repeats its row.
     """
 
-    def count_special(table: str) -> int:
-        return count_special_unique_indexes(db, table) if db.agreed_level >= _SPECIAL_INDEX_LEVEL else 0
+    def unique_keys(table: str) -> list[object]:
+        uses_fingerprints = db.agreed_level >= FINGERPRINT_LEVEL
+        indexes = unique_indexes(db, table)
+        return [index.columns or index.fingerprint for index in indexes if index.columns or uses_fingerprints]
 
-    before = [
-        (source, unique_keys(db, source.name), count_special(source.name)) for source in recorded_sources(db)
-    ]
+    before = [(source, unique_keys(source.name)) for source in recorded_sources(db)]
     remove_triggers(db)
     work()
     with db.kept_counters():
-        for source, keys, special in before:
-            has_new_key = any(key not in keys for key in unique_keys(db, source.name))
-            if has_new_key or count_special(source.name) > special:
+        for source, keys in before:
+            if any(key not in keys for key in unique_keys(source.name)):
                 request_snapshot(db, source)
         add_triggers(db)
 

@@ -15,7 +15,7 @@ from statemachines.sql.cdc import ChangesPage, FollowedTables, read_page
 from statemachines.sql.change_recorder import blind_spots, reject_hidden_replacements
 from statemachines.sql.errors import SqlError
 from statemachines.sql.links import commits, replaced_tables, sinks, sources
-from statemachines.sql.links.columns import TableColumns, unique_keys
+from statemachines.sql.links.columns import TableColumns
 from statemachines.sql.links.commits import Commit
 from statemachines.sql.links.sinks import Delivery, Refusal, Sink
 from statemachines.sql.links.sources import BEGIN, END, READ, Source
@@ -27,6 +27,7 @@ from statemachines.sql.links.tables import (
     has_links,
     remove_end,
 )
+from statemachines.sql.links.unique_indexes import unique_indexes
 from statemachines.sql.subscribers import (
     DELETE,
     INSERT,
@@ -63,7 +64,9 @@ class SourcePage(msgspec.Struct, array_like=True):
     commits: list[Commit] = []
     """The commits that contain these records, in order."""
     unique: list[dict[str, str]] = []
-    """The table's current unique indexes, each as a mapping from column to collation."""
+    """The table's current unique indexes of columns, each as a mapping from column to collation."""
+    unique_fingerprints: list[str] = []
+    """The fingerprints of the current unique indexes that are partial, or have an expression or a generated column."""
 
 
 class SourceActivity(msgspec.Struct, frozen=True, array_like=True):
@@ -154,8 +157,10 @@ class LinkedTables(FollowedTables):
         for row in page.rows:
             if not page_commits or page_commits[-1].position < cast(int, row[0]):
                 page_commits.append(commits.commit_of(db, cast(int, row[0])))
-        unique = unique_keys(db, source.name) if page.rows else []
-        return SourcePage(source, retained_range(db)[1], page, page_commits, unique)
+        indexes = unique_indexes(db, source.name) if page.rows else []
+        unique = [index.columns for index in indexes if index.columns]
+        fingerprints = [index.fingerprint for index in indexes if index.fingerprint]
+        return SourcePage(source, retained_range(db)[1], page, page_commits, unique, fingerprints)
 
     @query
     def source_activity(self, seen: SourceActivity) -> SourceActivity:

@@ -62,6 +62,7 @@ class TableLink(_Link, frozen=True, kw_only=True, tag="table"):
     - `row`: the number of a row in a snapshot. These rows share one `position`. A restore raises positions by 10^13.
     - `reason`: `missing` for a correction before a new snapshot, or `restore` for a correction after a restore.
     - `unique`: the columns and collations of the table's unique indexes at the time of delivery.
+      `uniqueFingerprints` has a hash of each that is partial, or has an expression or a generated column.
     - `nextKey`: the fields of the new primary key, in the deletes before a snapshot that changes the key.
     - `hashedKey`: the columns of the primary key, if the new row's key was replaced by its hash.
     - `unavailable`: the values that were replaced because the change exceeded 1 MB or `max.message.bytes`. The
@@ -143,7 +144,7 @@ class FillLink(_Link, frozen=True, kw_only=True, tag="fill"):
     - The primary key comes from the row, or else from the record's key: a JSON object, or the plain or JSON value of a
       single column. In a table without a primary key, each record adds a row, unless its key is `{"rowid": ...}`.
     - A tombstone's key is read in the way that matched the rows of earlier records. If keys have differed from their
-      rows' primary keys, a tombstone causes a warning, and is rejected if it deletes nothing.
+      rows' primary keys, tombstones are rejected. So is an update that changes the table's key but not its own.
     - An `integer` column takes whole numbers and booleans, a `real` column takes numbers, and a `text` column takes
       strings, arrays and objects. Except in a `real` column, a number is never silently rounded.
     - Validating rows against a JSON Schema needs the extra `jsonschema` on the nodes.
@@ -183,8 +184,8 @@ class FillLink(_Link, frozen=True, kw_only=True, tag="fill"):
       the key in Debezium's own source is not detected.
     - In a table made by `create`, the source's dropped columns remain and hold nulls.
     - If a stale row holds a value that is unique in the source, the link deletes that row, and a later record
-      restores it. The record is rejected instead if the index is partial or on an expression, or if the delete could
-      cascade. Only a later change or snapshot of that row corrects the copy.
+      restores it. A partial or expression index must have the same definition in both tables. If the delete could
+      cascade, the record is rejected instead.
     - A row can reference a later row of its table only if both arrive in one batch of at most 256 kB.
 
     Values from Debezium, with schemas:

@@ -64,24 +64,3 @@ def storage_key(db: Database, table: str) -> list[tuple[str, str]]:
         and not exists (select 1 from pragma_index_xinfo(list.name) where cid = -1) order by part.seqno
     """  # in other tables, each index ends with the rowid
     return db.execute(select).fetchall()
-
-
-def unique_keys(db: Database, table: str) -> list[dict[str, str]]:
-    """Return the columns and collations of each plain unique index, except the primary key."""
-    select = """
-        select list.name, part.name, part.coll from pragma_index_list(?) list, pragma_index_xinfo(list.name) part
-        where list."unique" and not list.partial and list.origin != 'pk' and part.key order by list.name, part.seqno
-    """
-    indexes = dict[str, dict[str, str]]()
-    for index, column, collation in db.execute(select, (table,)).fetchall():
-        indexes.setdefault(index, {})[column or ""] = collation
-    return [columns for columns in indexes.values() if "" not in columns]
-
-
-def count_special_unique_indexes(db: Database, table: str) -> int:
-    """Return the number of unique indexes that `unique_keys` leaves out, as they are partial or have an expression."""
-    select = """
-        select count(distinct list.name) from pragma_index_list(?) list, pragma_index_xinfo(list.name) part
-        where list."unique" and part.key and (list.partial or part.name is null)
-    """
-    return int(db.execute(select, (table,)).fetchall()[0][0])

@@ -21,6 +21,7 @@ from statemachines.sql.errors import SqlError
 from statemachines.sql.links.columns import TableColumns
 from statemachines.sql.links.replaced_tables import lost_rows, watch_table
 from statemachines.sql.links.tables import LinkError, LinkMoved, has_links
+from statemachines.sql.links.unique_indexes import FINGERPRINT_LEVEL, evict_conflicts
 from statemachines.sql.values import Value, quoted
 
 MAX_WRITES = 1 << 12
@@ -44,6 +45,15 @@ class Rule(msgspec.Struct, frozen=True, array_like=True):
     """If a write fails, run this statement with the same values, and try the write again."""
     if_missing: str = ""
     """If set, a write that changes no row is rejected with this reason."""
+    fingerprints: tuple[str, ...] = ()
+    """If a write fails, also evict the rows that conflict with `insert` in the unique indexes of these fingerprints."""
+    insert: str = ""
+    """The write's statement without its conflict clause."""
+
+    @property
+    def size(self) -> int:
+        """The number of characters that the rule adds to a delivery."""
+        return sum(map(len, (self.eviction, self.if_missing, *self.fingerprints, self.insert)))
 
 
 class Write(msgspec.Struct, array_like=True):
@@ -191,9 +201,17 @@ def _write(db: Database, table: str, writes: Sequence[Write]) -> Iterator[tuple[
         if not write.statement:
             yield write, str(write.values[0])
         elif not are_done and (reason := _try_writes(db, [write])) is not None:
-            eviction = msgspec.structs.replace(write, statement=write.rule.eviction, rule=Rule())
-            if not (eviction.statement and may_evict()) or _try_writes(db, [eviction, write]) is not None:
+            evicts = write.rule.eviction or (write.rule.fingerprints and db.level >= FINGERPRINT_LEVEL)
+            if not (evicts and may_evict()) or _try_writes(db, [write], evict_from=table) is not None:
                 yield write, reason
+
+
+def _evict(db: Database, table: str, write: Write) -> None:
+    """Delete the stale rows that conflict with a write."""
+    if write.rule.eviction:
+        db.executemany(write.rule.eviction, [write.values])
+    if write.rule.fingerprints and db.level >= FINGERPRINT_LEVEL:
+        evict_conflicts(db, table, write.rule.insert, write.values, write.rule.fingerprints)
 
 
 def _has_delete_actions(db: Database, table: str) -> bool:
@@ -206,11 +224,13 @@ def _has_delete_actions(db: Database, table: str) -> bool:
     return bool(db.execute(select, (table,)).fetchall())
 
 
-def _try_writes(db: Database, writes: Sequence[Write]) -> str | None:
-    """Run writes atomically. Return the error message, or None on success."""
+def _try_writes(db: Database, writes: Sequence[Write], *, evict_from: str = "") -> str | None:
+    """Run writes atomically, after their evictions from a table. Return the error message, or None on success."""
     try:
         with db.part():
             try:
+                for write in writes if evict_from else ():
+                    _evict(db, evict_from, write)
                 for (statement, rule), batch in groupby(writes, attrgetter("statement", "rule")):
                     rows = [write.values for write in batch]
                     if db.executemany(statement, rows).rowcount < len(rows) and rule.if_missing:

@@ -30,6 +30,7 @@ class _Hints(msgspec.Struct, frozen=True):
     """The fields of a change event's `source` (see `Origin`) that keep a table's copy equal to the original."""
 
     unique: list[dict[str, str]] = []
+    unique_fingerprints: tuple[str, ...] = msgspec.field(name="uniqueFingerprints", default=())
     next_key: list[str] = msgspec.field(name="nextKey", default_factory=list)
     is_keyless: bool = msgspec.field(name="keyless", default=False)
     hashed_key: list[str] = msgspec.field(name="hashedKey", default_factory=list)

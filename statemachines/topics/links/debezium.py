@@ -55,6 +55,8 @@ class Origin(msgspec.Struct, omit_defaults=True, gc=False):
     """The values that were omitted for being too large, such as `after.photo`."""
     unique: list[dict[str, str]] = []
     """The table's unique indexes, as columns with their collations."""
+    unique_fingerprints: list[str] = msgspec.field(name="uniqueFingerprints", default_factory=list)
+    """The table's other unique indexes: see `statemachines.sql.links.unique_indexes`."""
     next_key: list[str] = msgspec.field(name="nextKey", default_factory=list)
     """In a deletion that precedes a snapshot with another primary key: the fields of that key."""
     is_keyless: bool = msgspec.field(name="keyless", default=False)

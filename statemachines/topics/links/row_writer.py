@@ -33,8 +33,8 @@ from statemachines.topics.links.debezium import Row, from_json
 _ROW_ID = "rowid"
 """The only key field that a table without a primary key accepts."""
 _UNRELATED_KEYS = (
-    "the keys of some records differ from the primary keys of their rows, so the table can keep outdated rows or "
-    "lose others: give the table the primary key that the records have as their key"
+    "the keys of the records differ from the primary keys of their rows: give the table the primary key that the "
+    "records have as their key"
 )
 _INTEGERS = range(-(1 << 63), 1 << 63)
 _AFFINITIES = (("INT", "integer"), *((part, "text") for part in ("CHAR", "CLOB", "TEXT")), ("BLOB", ""))
@@ -96,8 +96,6 @@ class RowWriter:
         self._create = create
         self._check = check
         self.key_use = KeyUse(key_use)
-        self.warning = ""
-        """The reason why the table may differ from the topic although no record was rejected."""
         columns = table.columns if table else []
         self._columns = {column.name.lower(): (column, _affinity(column.type)) for column in columns}
         self._keys = tuple(table.keys) if table else ()
@@ -151,18 +149,24 @@ class RowWriter:
         if row is None:
             return self._delete(change, key, alternatives)
         if change.old and not self.has_key(change.key_names):
+            old_key = {}
             with suppress(RecordRejected):
                 old_key = self._values(_only(change.old, self._keys), change)
-                if any(value not in (None, key.get(name)) for name, value in old_key.items()):
-                    self.warning = _UNRELATED_KEYS
+            if any(value not in (None, key.get(name)) for name, value in old_key.items()):
+                raise RecordRejected(f"it changes the table's primary key, and {_UNRELATED_KEYS}")
         if unchanged := [name for name, value in row.items() if isinstance(value, Unchanged)]:
             return self._update(values, key, unchanged[0])
         # Everything else is an upsert, which may first have to evict stale rows with the same unique values.
         values |= key
         rule = Rule()
-        if key and change.hints.unique and self.has_key(change.key_names):
+        fingerprints = change.hints.unique_fingerprints
+        if key and (change.hints.unique or fingerprints) and self.has_key(change.key_names):
             unique = tuple(tuple(index.items()) for index in change.hints.unique)
-            rule = Rule(eviction=self._eviction(tuple(values), tuple(key), unique))
+            rule = Rule(
+                eviction=self._eviction(tuple(values), tuple(key), unique),
+                fingerprints=fingerprints,
+                insert=self._upsert(tuple(values), ()) if fingerprints else "",
+            )
         return RowStatement(self._upsert(tuple(values), tuple(key)), list(values.values()), rule)
 
     def definition(self, change: Change) -> str:
@@ -179,15 +183,14 @@ class RowWriter:
         self, change: Change, key: dict[str, Value], alternatives: list[dict[str, Value]]
     ) -> RowStatement:
         """Build the statement that deletes the row with `key`, or else the row with the alternative key."""
-        condition, values, rule = _matching(key), list(key.values()), Rule()
+        if KeyUse.UNRELATED in self.key_use and not change.old:
+            raise RecordRejected(f"it does not say which row it deletes, because {_UNRELATED_KEYS}")
+        condition, values = _matching(key), list(key.values())
         if alternatives:
             (name,) = map(quoted, key)
             condition = f"{name} is coalesce((select {name} from {self._name} where {condition}), ?)"
             values += alternatives[0].values()
-        if KeyUse.UNRELATED in self.key_use and not change.old:
-            self.warning = _UNRELATED_KEYS
-            rule = Rule(if_missing=f"it deletes no row; {_UNRELATED_KEYS}")
-        return RowStatement(f"delete from {self._name} where {condition}", values, rule)
+        return RowStatement(f"delete from {self._name} where {condition}", values)
 
     def _update(self, values: dict[str, Value], key: dict[str, Value], unchanged: str) -> RowStatement:
         """Build the statement that keeps the stored values of columns which the record leaves out."""

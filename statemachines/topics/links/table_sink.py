@@ -46,8 +46,8 @@ _NO_SCHEMAS = (
     "types: set schemas.enable=true in Kafka Connect"
 )
 _UNDONE = (
-    "a restore took commands out of the topics, so the table may have rows of removed records and lack "
-    "later ones: empty the table and create the connector again"
+    "a restore took commands out of the topics, so the connector's offsets may name other records: remove the "
+    "connector, empty its table, and create the connector again"
 )
 
 
@@ -115,6 +115,8 @@ class TableSink(Worker[FillLink, Cursor]):
         self._check = compile_row_check(self.link.schema) if self.link.schema else None
         await self._load_table()
         await self._resume()
+        if self.cursor.is_undone:
+            raise LinkBlocked(_UNDONE)
         await self._handle_replacement()
         await self._check_position()
         while True:
@@ -346,7 +348,7 @@ class TableSink(Worker[FillLink, Cursor]):
             if (statement := self._row_statement(change)) is None:
                 return None
             size = len(msgspec.msgpack.encode(statement.values)) + 24
-            if size + len(statement.sql) + len(statement.rule.eviction) > COMMAND_BYTES:
+            if size + len(statement.sql) + statement.rule.size > COMMAND_BYTES:
                 raise RecordRejected(f"its row has {size:,} bytes, and a command {COMMAND_BYTES:,} at most")
         except RecordRejected as rejection:
             reason = str(rejection)[:_MAX_REASON_LENGTH]
@@ -456,7 +458,6 @@ class TableSink(Worker[FillLink, Cursor]):
             next=old_offsets.next | offsets,
             delivered=old_offsets.delivered + count,
             key_use=int(self._writer.key_use),
-            warning=self._writer.warning or old_offsets.warning,
         )
 
     async def _send(self, offsets: Offsets, **content: Any) -> int:
@@ -538,8 +539,7 @@ class TableSink(Worker[FillLink, Cursor]):
     def _report(self, spans: dict[int, range]) -> None:
         offsets = self._offsets
         lag = sum(max(0, span.stop - offsets.next.get(at, 0)) for at, span in spans.items())
-        warning = _UNDONE if self.cursor.is_undone else offsets.warning
-        self.report(LinkStatus("running", lag, offsets.delivered, self.cursor.count, warning=warning))
+        self.report(LinkStatus("running", lag, offsets.delivered, self.cursor.count, warning=offsets.warning))
 
 
 async def in_source_order(

@@ -185,7 +185,7 @@ class TableSource(Worker[TableLink, Cursor]):
             while commit.position < position:
                 commit = next(commits)
             messages, is_whole = self._messages(
-                row, layouts[cast(int, row[1])], commit, page.unique, is_whole=not changes.is_long
+                row, layouts[cast(int, row[1])], commit, page, is_whole=not changes.is_long
             )
             if not buffer.has_room(messages):
                 await buffer.send(self._cursor_at(last_position, count, shortened))
@@ -250,7 +250,7 @@ class TableSource(Worker[TableLink, Cursor]):
         row: list[Value],
         layout: Layout,
         commit: Commit,
-        unique: list[dict[str, str]],
+        page: SourcePage,
         *,
         is_whole: bool,
     ) -> tuple[list[Message], bool]:
@@ -260,7 +260,8 @@ class TableSource(Worker[TableLink, Cursor]):
         key, after = (old_key, None) if kind == DELETE else layout.key_and_row(row[middle:])
         origin = self._origin(position, commit)
         if after is not None:
-            origin.unique, origin.is_keyless = unique, layout.hides_row_id
+            origin.unique, origin.unique_fingerprints = page.unique, page.unique_fingerprints
+            origin.is_keyless = layout.hides_row_id
             if b'"sha256"' in key and not key_names(key):
                 origin.hashed_key = layout.key_names
             self._has_null_key |= layout.has_null_key(row[middle:])

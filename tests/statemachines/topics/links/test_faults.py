@@ -193,15 +193,22 @@ async def test_a_command_that_a_restore_takes_out_leaves_the_topic_and_the_copy(
     assert not world.status("in").warning
 
 
-async def test_a_filled_table_warns_when_a_restore_takes_commands_out_of_the_topics():
+async def test_a_link_that_fills_a_table_stops_when_a_restore_takes_commands_out_of_the_topics():
     world = FakeLinkCluster()
     world.fill(create=True)
     world.produce((None, {"n": 1}))
     await world.settle()
     mark_undone("topics", world.topics.machine, {"topics"})
     world.restore({name: group.copy() for name, group in world.groups.items()})
+    world.produce((None, {"n": 2}))
+    await world.settle(failing=["in"])
+    assert "took commands out" in world.status("in").error
+    assert world.rows("select n from t", "copy") == [[1]]
+    world.topics.run(Topics.remove_link, "in")
+    world.sql("delete from t", db="copy")
+    world.fill(create=True)
     await world.settle()
-    assert "took commands out" in world.status("in").warning
+    assert world.rows("select n from t", "copy") == [[1], [2]]
 
 
 async def test_a_link_of_events_warns_when_a_restore_takes_commands_out_of_its_source():

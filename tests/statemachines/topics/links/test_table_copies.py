@@ -158,15 +158,95 @@ async def test_a_unique_index_is_added_while_a_duplicate_is_undelivered(fix):
 
 
 @pytest.mark.parametrize("key", ["(name) where id > 0", "(lower(name))"])
-async def test_a_snapshot_restores_the_row_that_a_new_partial_or_expression_index_has_rejected(key):
+async def test_a_snapshot_restores_the_row_that_a_new_partial_or_expression_index_has_evicted(key):
     world = source(KEYS["id"], KEYS["id"])
     await world.settle()
     world.sql("insert into t values (5, 'a'); update t set name = 'z' where id = 1")
     for db in ("sql", "copy"):
         world.sql(f"create unique index by_name on t {key}", db=db)
+    await assert_equal(world)
+
+
+def indexed(definition, index, copy_index=None):
+    world = source(definition, definition)
+    world.sql(f"create unique index by_name on t {index}")
+    world.sql(f"create unique index another_name on t {copy_index or index}", db="copy")
+    return world
+
+
+@pytest.mark.parametrize(
+    "definition, index, copy_index",
+    [
+        (KEYS["id"], "(lower(name))", '( LOWER("Name") desc ) -- by name'),
+        (KEYS["id"], "(name) where t.id > 0", "([name] asc) WHERE id>0"),
+        ("(id int, name, primary key (id)) without rowid", "(name, id > 0)", None),
+        ("(id integer primary key, name collate nocase)", "(name) where id < '9' and name <= 'Z'", None),
+        ("(id integer primary key, name, big as (upper(name)))", "(big)", None),
+        ("(id integer primary key, name, big as (upper(name)) unique)", "(id)", None),
+        ("(id, name)", "(lower(name))", None),
+    ],
+)
+async def test_values_are_swapped_in_any_unique_index(definition, index, copy_index, monkeypatch):
+    world = indexed(definition, index, copy_index)
     await world.settle()
-    assert world.rows(ALL, "copy") == world.rows(ALL)
+    swap = ";".join(f"update t set name = '{name}' where id = {id}" for name, id in ("x1", "a3", "c1"))
+    await pause_sink(world, lambda: world.sql(swap))
+    hide_compacted(world, monkeypatch)
+    await assert_equal(world)
+
+
+@pytest.mark.parametrize(
+    "index, copy_index",
+    [
+        ("(name) where id > 0", "(name collate nocase) where id > 0"),
+        ("(lower(name)) where id < 5", "(lower(name)) where id < 6"),
+        ("(replace(name, 'B', 'a'))", "(replace(name, 'A', 'a'))"),
+        ("(replace(name, 'a', 'a'))", "(replace(name, 'A', 'a'))"),
+    ],
+)
+async def test_another_partial_or_expression_index_in_the_copy_evicts_no_row(index, copy_index):
+    world = indexed(KEYS["id"], index, copy_index)
+    world.sql("insert into t values (5, 'A')")
+    await world.settle()
+    assert world.rows("select id from t order by id", "copy") == [[1], [2], [3], [4]]
     assert ["UNIQUE" in reason for _, reason in world.refusals()] == [True]
+
+
+async def test_the_same_index_on_a_column_of_another_collation_evicts_no_row():
+    world = source(KEYS["id"], "(id integer primary key, name collate nocase)")
+    for db in ("sql", "copy"):
+        world.sql(f"{UNIQUE_INDEX} where id > 0", db=db)
+    world.sql("insert into t values (5, 'A')")
+    await world.settle()
+    assert world.rows("select id from t order by id", "copy") == [[1], [2], [3], [4]]
+
+
+async def test_the_search_for_conflicts_leaves_no_trace(monkeypatch):
+    world = indexed(KEYS["id"], "(lower(name))")
+    world.sql("create unique index by_id on t (-id)")
+    await world.settle()
+    triggers = "".join(
+        f"create trigger on_{verb} after {verb} on t begin insert into log values ('{verb}', {row}.id); end;"
+        for verb, row in (("insert", "new"), ("update", "new"), ("delete", "old"))
+    )
+    world.sql(f"create unique index by_id on t (-id); create table log (verb, id); {triggers}", db="copy")
+    swap = ";".join(f"update t set name = '{name}' where id = {id}" for name, id in ("x1", "a3", "c1"))
+    await pause_sink(world, lambda: world.sql(swap))
+    hide_compacted(world, monkeypatch)
+    await assert_equal(world)
+    assert world.rows("select * from log", "copy") == [["delete", 1], ["update", 3], ["insert", 1]]
+
+
+async def test_a_fingerprint_evicts_no_row_while_a_node_of_0_6_can_apply_the_delivery(monkeypatch):
+    world = indexed(KEYS["id"], "(lower(name))")
+    world.level = 11
+    await world.settle()
+    await pause_sink(world, lambda: world.sql("update t set name = 'x' where id = 1"))
+    world.sql("update t set name = 'a' where id = 3; update t set name = 'c' where id = 1")
+    await pause_sink(world, lambda: None)
+    hide_compacted(world, monkeypatch)
+    await world.settle()
+    assert len(world.refusals()) == 2
 
 
 @pytest.mark.parametrize(
@@ -427,14 +507,15 @@ async def test_key_columns_named_schema_and_payload(schemas, monkeypatch):
     await assert_equal(world)
 
 
-async def test_a_copy_with_another_key_warns_when_a_row_changes_that_key():
+async def test_a_copy_with_another_key_rejects_a_change_of_that_key():
     world = source(KEYS["id"], KEYS["other"])
     world.sql("update t set name = name")
     await assert_equal(world)
     assert not world.status("in").warning
     world.sql("update t set name = 'z' where id = 1")
     await world.settle()
-    assert "outdated rows" in world.status("in").warning
+    assert ["changes the table's primary key" in reason for _, reason in world.refusals()] == [True]
+    assert world.rows("select count(*) from t", "copy") == [[4]]
 
 
 @pytest.mark.parametrize("kind", INDIRECT_WRITES)

@@ -171,13 +171,14 @@ async def test_a_tombstone_deletes_the_row_that_its_key_wrote(declared, gone, ke
     assert (world.rows("select id from t", "copy"), world.refusals()) == ([[kept[1]]], [])
 
 
-async def test_a_tombstone_is_reported_if_keys_do_not_name_rows():
+async def test_a_tombstone_is_rejected_if_keys_do_not_name_rows():
     world = FakeLinkCluster()
     world.sql("create table t (id text primary key)", db="copy")
     world.fill()
-    world.produce((b"user:ada", {"id": "ada"}), (b"user:ada", None))
+    world.produce((b"bob", {"id": "ada"}), (b"eve", {"id": "bob"}), (b"bob", None))
     await world.settle()
-    assert [(at, "deletes no row" in reason) for at, reason in world.refusals()] == [(1, True)]
+    assert [(at, "which row it deletes" in reason) for at, reason in world.refusals()] == [(2, True)]
+    assert world.rows("select id from t order by id", "copy") == [["ada"], ["bob"]]
 
 
 async def test_a_row_of_the_columns_schema_and_payload_is_not_unwrapped():
