@@ -27,6 +27,7 @@ from raftlog.cli.parameters import DIRECTORY, FILE
 from raftlog.cli.terminal import bytes_bar, read_reporter
 from raftlog.client.cluster_file import FILE as CLUSTER_FILE
 from raftlog.client.cluster_file import ClusterFailed, ClusterFile
+from raftlog.client.discovery import find_project
 from raftlog.core.group_list import GroupList
 from raftlog.core.placement import tolerated_failures
 from raftlog.core.topology import machine_name_in
@@ -54,6 +55,7 @@ from raftlog.storage.directory.identity import (
     nesting_warning,
 )
 from raftlog.storage.directory.restored import Share
+from raftlog.transport.address import BadAddress
 from raftlog.util.clock import SystemClock
 from raftlog.util.text import printable
 
@@ -98,7 +100,7 @@ def _parse_shards(context: click.Context, parameter: click.Parameter, texts: Seq
     "--machine",
     multiple=True,
     help="With --dir or --shards: the first state machine, as for `raftlog cluster`; then any whose class has moved, "
-    "as NAME=module:Class.  [default: the key-value store]",
+    "as NAME=module:Class.  [default: the key-value store, or the project's class]",
 )
 @click.option(
     "--shards",
@@ -266,6 +268,8 @@ def _make_nodes(
     with bytes_bar() as bar, ExitStack() as stack:
         contents = check_backup(file, read_reporter(bar, "verifying", file))
         name = machine_of(contents)
+        if directory is not None and not machine and name != find_machine().name:
+            machine = _machine_of_project()
         if shards and (target := data_dir or directory) is not None:
             _require_empty(target)  # before the division, which can take long
             file = stack.enter_context(_scratch_file(target))
@@ -419,6 +423,19 @@ def _multi_machine_advice(listed: GroupList, first: str) -> str:
         and f"{own}. The other state machines need no flag, but each node must be able to import them: "
         f"{machines}"
     )
+
+
+def _machine_of_project() -> tuple[str, ...]:
+    """Return the flag for the first state machine in `[tool.raftlog]`, if any, and let its class be imported."""
+    try:
+        project = find_project()
+    except BadAddress as error:
+        raise click.UsageError(str(error)) from None
+    if project is None:
+        return ()
+    sys.path.insert(0, str(project.root))
+    flags = project.settings.get("machine", [])
+    return tuple(map(str, flags[:1] if isinstance(flags, list) else [flags]))
 
 
 def _prepare_cluster_directory(

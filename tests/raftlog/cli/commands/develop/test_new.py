@@ -132,5 +132,8 @@ def test_commands_and_clients_need_no_flags_anywhere_in_the_project(tmp_path):
         program = "import sys; sys.path += ['..']; import raftlog, shop.store as s; "
         program += "print(raftlog.BlockingClient().call(s.Store.take, 'tea', 1))"
         assert python("-c", program) == "2\n"
+        python("-m", "raftlog", "backup", "--to", tmp_path / "shop.backup")
+    python("-m", "raftlog", "restore", tmp_path / "shop.backup", "--dir", tmp_path / "restored")
+    assert "shop.store:Store" in (tmp_path / "restored/cluster.json").read_text()
     assert (folder / ".raftlog/cluster.json").exists()
     assert not [each for each in (folder / ".raftlog").glob("n1*") if each.stat().st_mode & 0o077]
