@@ -2,20 +2,23 @@
 
 import asyncio
 import importlib
+import re
+import shutil
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from types import ModuleType
 
 import pytest
 
+from raftlog.cli.commands.develop.docs import find_page
 from raftlog.machine.state_machine import StateMachine
 from raftlog.node.snapshots.retention import Retention
 from raftlog.testing.network import NetworkConditions
-from tests.docs.pages import python_blocks
+from tests.docs.hosts import Hosts, node_config
+from tests.docs.pages import blocks, python_blocks
 from tests.support.cluster import SimulatedCluster, client_of, node_of, wait_for_leader
-from tests.support.polling import until
-
-pytestmark = pytest.mark.virtual_time
+from tests.support.polling import until, wait_until
 
 OFTEN = Retention(entries=40, keep_entries=5)
 
@@ -73,6 +76,7 @@ async def restart_with(world: SimulatedCluster, machine: type[StateMachine], hos
 
 
 @pytest.mark.slow
+@pytest.mark.virtual_time
 async def test_a_class_is_changed_and_reverted_under_load(steps):
     first, second, third = steps
     world = SimulatedCluster(5, machine=first.Jobs, weather=NetworkConditions(), retention=OFTEN)
@@ -120,3 +124,37 @@ def test_the_migration_example_passes_the_upgrade_test(import_source, tmp_path, 
     old.take()
     new.migrate(old)
     assert new.open == {1: 0}
+
+
+@pytest.mark.real
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
+def test_the_migration_is_deployed_to_three_nodes_with_mutual_tls(tmp_path):
+    """The test stops and starts the nodes in place of systemd, and saves the module in place of pip."""
+    hosts = Hosts(tmp_path)
+    hosts.log_in()
+    hosts.environment["no_proxy"] = "127.0.0.1"
+    check, finish = blocks("class-upgrades#deploy", "sh")
+    may_stop, wait = re.findall(
+        r"^   (raftlog .*|curl .*)$", find_page("class-upgrades").read("deploy"), re.MULTILINE
+    )
+    hosts.run(*blocks("deployment#1-create-certificates", "sh"))
+    (tmp_path / "jobs.py").write_text(JOBS)
+    with ExitStack() as stack:
+        nodes = {n: stack.enter_context(ExitStack()) for n in (1, 2, 3)}
+
+        def start(n):
+            config = node_config(n).replace('"kv"', '"jobs:Jobs"')
+            nodes[n].enter_context(hosts.serve(n, "--accept-code results", config=config))
+
+        for n in nodes:
+            start(n)
+        hosts.run("raftlog status --wait 60s; raftlog call take")
+        (tmp_path / "jobs.py").write_text(f"{JOBS}\n\n{MIGRATION}")
+        hosts.run(check)
+        for n, node in nodes.items():
+            hosts.run(may_stop.replace("n1", f"n{n}"))
+            node.close()
+            start(n)
+            hosts.run(wait.replace("10.0.0.1", f"10.0.0.{n}"))
+        assert wait_until(lambda: hosts.run(f"{finish.strip()} || true")).split() == ["0"]

@@ -9,7 +9,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.docs.hosts import Hosts
+from tests.docs.pages import blocks
 from tests.docs.reader import follow
+from tests.statemachines.topics.kafka.test_sasl import with_access_list
 from tests.support import ROOT
 
 pytestmark = [
@@ -32,6 +35,16 @@ def test_a_consumer_group_reads_what_kcat_wrote(tmp_path: Path) -> None:
 
 def test_spread_topics_return_what_kcat_wrote(tmp_path: Path) -> None:
     assert follow(str(with_free_ports("topics.md", tmp_path)), tmp_path, ["spreading"]) == 1
+
+
+async def test_kcat_logs_in_with_a_token(tmp_path: Path) -> None:
+    (command,) = blocks("topics#authenticate-clients", "sh")
+
+    def list_brokers(address: str, _: object) -> None:
+        script = f"RAFTLOG_TOKEN=checkout\n{command.replace('10.0.0.1:9092', address)}"
+        assert "1 brokers:" in Hosts(tmp_path).run(script)
+
+    await with_access_list(tmp_path, list_brokers)
 
 
 def test_connectors_copy_a_table_through_a_topic(tmp_path: Path) -> None:
