@@ -219,9 +219,11 @@ def _create_unique_index(db: Database, work: Callable[[], sqlite3.Cursor]) -> No
     """
 
     def unique_keys(table: str) -> list[object]:
-        uses_fingerprints = db.agreed_level >= FINGERPRINT_LEVEL
         indexes = unique_indexes(db, table)
-        return [index.columns or index.fingerprint for index in indexes if index.columns or uses_fingerprints]
+        if db.agreed_level >= FINGERPRINT_LEVEL:
+            return [index.columns or index.fingerprint for index in indexes]
+        # Earlier levels treat a column with an empty name as an expression.
+        return [index.columns for index in indexes if index.columns and "" not in index.columns]
 
     before = [(source, unique_keys(source.name)) for source in recorded_sources(db)]
     remove_triggers(db)

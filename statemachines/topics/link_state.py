@@ -184,8 +184,9 @@ class FillLink(_Link, frozen=True, kw_only=True, tag="fill"):
       the key in Debezium's own source is not detected.
     - In a table made by `create`, the source's dropped columns remain and hold nulls.
     - If a stale row holds a value that is unique in the source, the link deletes that row, and a later record
-      restores it. A partial or expression index must have the same definition in both tables. If the delete could
-      cascade, the record is rejected instead.
+      restores it. A partial or expression index must have the same definition in both tables, and so must the
+      columns that an index uses. The record is rejected instead if the delete could cascade, or if only the copy has a
+      second unique index on the same terms.
     - A row can reference a later row of its table only if both arrive in one batch of at most 256 kB.
 
     Values from Debezium, with schemas:

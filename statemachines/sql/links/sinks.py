@@ -52,8 +52,8 @@ class Rule(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def size(self) -> int:
-        """The number of characters that the rule adds to a delivery."""
-        return sum(map(len, (self.eviction, self.if_missing, *self.fingerprints, self.insert)))
+        """The number of bytes that the rule adds to a delivery."""
+        return len("".join((self.eviction, self.if_missing, *self.fingerprints, self.insert)).encode())
 
 
 class Write(msgspec.Struct, array_like=True):

@@ -5,7 +5,8 @@ columns, and any other index by its fingerprint, so no SQL from a topic is ever 
 """
 
 import hashlib
-from collections.abc import Sequence
+import re
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from itertools import dropwhile, groupby, pairwise
 from operator import itemgetter
@@ -69,12 +70,17 @@ def evict_conflicts(
     assert described is not None, "a delivery checks its table"
     names = [quoted(name) for name in described.keys or [described.row_id or ""]]
     key, new_key = ", ".join(names), ", ".join(f"excluded.{name}" for name in names)
-    for index in unique_indexes(db, table):
-        if index.fingerprint not in fingerprints:
+    # Assign a column that the write assigns too, because a trigger may forbid any update of the key.
+    others = [column.name for column in described.columns if not (column.is_key or column.is_generated)]
+    assigned = quoted(others[0]) if others else names[0]
+    indexes = unique_indexes(db, table)
+    unnamed = [index for index in indexes if index.fingerprint not in fingerprints]
+    for index in indexes:
+        if index in unnamed or any(_may_select(index.target, other) for other in unnamed):
             continue
         # Without any conflict, the upsert returns the key of the new row, which no stored row has.
         upsert = (
-            f"{insert} on conflict {index.target} do update set {names[0]} = {names[0]} "
+            f"{insert} on conflict {index.target} do update set {assigned} = {assigned} "
             f"where ({key}) is not ({new_key}) on conflict do nothing returning {key}"
         )
         with suppress(_Rollback), db.part():
@@ -89,12 +95,52 @@ def _conflict_target(create_index: str) -> str:
     return create_index[tokens[0].start() : tokens[-1].end()]
 
 
+def _may_select(target: str, other: UniqueIndex) -> bool:
+    """Return whether SQLite may resolve the conflict target of an index to another index.
+
+    A term without `collate` matches any collation, and a condition matches an index that has none. For example,
+    `(name) where active` can select the index `(name collate nocase)`, in which valid rows conflict.
+    """
+    terms, condition = _parse(target)
+    other_terms, other_condition = _parse(other.target)
+    matching = other_terms + [term[:-2] for term in other_terms if term[-2:-1] == ["collate"]]
+    has_same_terms = len(terms) == len(other_terms) and all(term in matching for term in terms)
+    return has_same_terms and other_condition in ([], condition)
+
+
 def _fingerprint(target: str, collations: Sequence[str]) -> str:
-    """Hash an index, ignoring whitespace, comments, the case and quotes of names, qualifiers and the sort order."""
+    """Hash the definition of an index. Topics store the result, so the result must never change."""
+    terms, condition = _parse(target)
+    parts = *("\0".join(words) for words in (*terms, condition)), *map(str.lower, collations)
+    return hashlib.sha256("\1".join(parts).encode()).hexdigest()[:16]
+
+
+def _parse(target: str) -> tuple[list[list[str]], list[str]]:
+    """Return the words of each term of a conflict target, and the words of its `where` clause.
+
+    The result ignores whitespace, comments, the case and quotes of names, qualifiers and the sort order.
+    """
+    tokens = SqlStatement.of(target).tokens()
+    next(tokens)  # the opening parenthesis
+    terms, depth = [list[re.Match[str]]()], 0
+    for token in tokens:
+        depth += (token[0] == "(") - (token[0] == ")")
+        if depth < 0:
+            break
+        if depth == 0 and token[0] == ",":
+            terms.append([])
+        else:
+            terms[-1].append(token)
+    for term in terms:
+        if len(term) > 1 and term[-1][0].lower() in ("asc", "desc"):  # elsewhere, such a word is a column
+            term.pop()
+    return [_words(term) for term in terms], _words(tokens)
+
+
+def _words(tokens: Iterable[re.Match[str]]) -> list[str]:
+    """Return strings as they are, and other tokens in lower case, without quotes or qualifiers."""
     words = [
         token[0] if token[0].startswith("'") else SqlStatement.unquoted(token).encode().lower().decode()
-        for token in SqlStatement.of(target).tokens()
-        if token.lastgroup != "word" or token[0].lower() not in ("asc", "desc")
+        for token in tokens
     ]
-    words = [word for word, following in pairwise([*words, ""]) if "." not in (word, following)]
-    return hashlib.sha256("\0".join([*words, *map(str.lower, collations)]).encode()).hexdigest()[:16]
+    return [word for word, following in pairwise([*words, ""]) if "." not in (word, following)]

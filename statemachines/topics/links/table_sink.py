@@ -309,9 +309,7 @@ class TableSink(Worker[FillLink, Cursor]):
                 return 0
             if write is not None:
                 (sql, values, rule), length = write
-                size += length + (
-                    0 if (sql, rule) in statements else len((sql + rule.eviction + rule.if_missing).encode())
-                )
+                size += length + (0 if (sql, rule) in statements else len(sql.encode()) + rule.size)
                 if size > COMMAND_BYTES and count:
                     break
                 number = statements.setdefault((sql, rule), len(statements))

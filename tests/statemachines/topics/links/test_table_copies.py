@@ -12,7 +12,7 @@ from statemachines.sql.link_commands import UNAVAILABLE
 from statemachines.sql.links import sources
 from statemachines.sql.transactions.transaction_steps import Step, Transaction
 from statemachines.topics import Topics
-from statemachines.topics.links import table_source
+from statemachines.topics.links import table_sink, table_source
 from statemachines.topics.links.messages import encode_batch
 from statemachines.topics.links.table_sink import TableSink
 from tests.statemachines.topics.links.in_process_cluster import FakeLinkCluster, replayed
@@ -183,6 +183,13 @@ def indexed(definition, index, copy_index=None):
         ("(id integer primary key, name collate nocase)", "(name) where id < '9' and name <= 'Z'", None),
         ("(id integer primary key, name, big as (upper(name)))", "(big)", None),
         ("(id integer primary key, name, big as (upper(name)) unique)", "(id)", None),
+        ("(id integer primary key, name, big as (upper(name)) stored)", "(big)", None),
+        (
+            "(id integer primary key, name collate nocase)",
+            "(name collate NOCASE) where id",
+            "(name collate nocase) where id",
+        ),
+        ("(id integer primary key, name, desc as (name))", "(lower(desc) desc)", '(lower("desc"))'),
         ("(id, name)", "(lower(name))", None),
     ],
 )
@@ -212,6 +219,70 @@ async def test_another_partial_or_expression_index_in_the_copy_evicts_no_row(ind
     assert ["UNIQUE" in reason for _, reason in world.refusals()] == [True]
 
 
+@pytest.mark.parametrize(
+    "index, stricter",
+    [("(name) where id > 0", "(name collate nocase)"), ("(lower(name)) where id < 5", "(lower(name))")],
+)
+async def test_a_stricter_index_on_the_same_terms_in_the_copy_evicts_no_row(index, stricter):
+    world = indexed(KEYS["id"], index)
+    world.sql(f"create unique index stricter on t {stricter}", db="copy")
+    world.sql("insert into t values (5, 'A')")
+    await world.settle()
+    assert world.rows("select id from t order by id", "copy") == [[1], [2], [3], [4]]
+    assert ["UNIQUE" in reason for _, reason in world.refusals()] == [True]
+
+
+async def swap_unseen(world, monkeypatch):
+    """Swap the names a and c, and hide the intermediate change from the sink."""
+    await world.settle()
+    swap = ";".join(f"update t set name = '{new}' where name = '{old}'" for old, new in ("ax", "ca", "xc"))
+    await pause_sink(world, lambda: world.sql(swap))
+    hide_compacted(world, monkeypatch)
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "create trigger fixed before update of id on t begin select raise(abort, 'the id is fixed'); end",
+        "create unique index exact on t (name)",
+        "create unique index later on t (name collate nocase) where id > 2",
+    ],
+)
+async def test_a_trigger_or_an_unrelated_index_in_the_copy_prevents_no_eviction(script, monkeypatch):
+    world = indexed(KEYS["id"], "(name collate nocase) where id > 0")
+    world.sql(script, db="copy")
+    await swap_unseen(world, monkeypatch)
+    await assert_equal(world)
+
+
+@pytest.mark.parametrize(
+    "definition", ['("a""b", id, name, primary key (id, "a""b")) without rowid', "(rowid, id, name)"]
+)
+async def test_an_eviction_identifies_its_row_by_the_whole_key(definition, monkeypatch):
+    world = FakeLinkCluster()
+    for db in ("sql", "copy"):
+        world.sql(f"create table t {definition}; create unique index by_name on t (lower(name))", db=db)
+    world.sql("insert into t values (7, 1, 'a'), (7, 2, 'b'), (7, 3, 'c')")
+    world.follow()
+    world.fill()
+    await swap_unseen(world, monkeypatch)
+    await assert_equal(world)
+
+
+async def test_a_stale_row_conflicts_in_only_one_of_two_indexes(monkeypatch):
+    world = indexed(KEYS["id"], "(lower(name))")
+    for db in ("sql", "copy"):
+        world.sql("create unique index a_rare_name on t (name) where id > 100", db=db)
+    await swap_unseen(world, monkeypatch)
+    await assert_equal(world)
+
+
+async def test_the_fingerprint_of_an_index_is_stable():
+    world = indexed(KEYS["id"], "(lower(name), id desc) where name != 'A'")
+    await world.settle()
+    assert world.changes()[-1][1]["source"]["uniqueFingerprints"] == ["7bef2a4ff4d607c4"]
+
+
 async def test_the_same_index_on_a_column_of_another_collation_evicts_no_row():
     world = source(KEYS["id"], "(id integer primary key, name collate nocase)")
     for db in ("sql", "copy"):
@@ -237,8 +308,11 @@ async def test_the_search_for_conflicts_leaves_no_trace(monkeypatch):
     assert world.rows("select * from log", "copy") == [["delete", 1], ["update", 3], ["insert", 1]]
 
 
-async def test_a_fingerprint_evicts_no_row_while_a_node_of_0_6_can_apply_the_delivery(monkeypatch):
-    world = indexed(KEYS["id"], "(lower(name))")
+@pytest.mark.parametrize("definition", [KEYS["id"], "(id integer primary key, name, unique (name, id))"])
+async def test_a_fingerprint_evicts_no_row_while_a_node_of_0_6_can_apply_the_delivery(
+    definition, monkeypatch
+):
+    world = indexed(definition, "(lower(name))")
     world.level = 11
     await world.settle()
     await pause_sink(world, lambda: world.sql("update t set name = 'x' where id = 1"))
@@ -267,6 +341,38 @@ async def test_only_a_new_unique_key_of_the_source_starts_a_snapshot(level, scri
     assert world.sql(f"insert into t values (50, 'e'); {script}; select last_insert_rowid()") == [[50]]
     await assert_equal(world)
     assert sum(key == {"id": 1} for key, _ in world.changes()) == snapshots
+
+
+@pytest.mark.parametrize("column, snapshots", [("big", 2), ('""', 1)])
+async def test_an_index_on_an_unusual_column_starts_the_same_snapshots_as_in_0_6(column, snapshots):
+    world = source(f"(id integer primary key, name, {column} as (upper(name)))")
+    world.level = 11
+    await world.settle()
+    world.sql(f"create unique index by_name on t ({column})")
+    await world.settle()
+    assert sum(key == {"id": 1} for key, _ in world.changes()) == snapshots
+
+
+async def test_the_size_of_a_delivery_includes_its_rules(monkeypatch):
+    columns = [letter * 500 for letter in "abc"]
+    world = FakeLinkCluster()
+    world.sql(f"create table t (id integer primary key, {', '.join(columns)})", db="copy")
+    world.fill()
+    origin = {"connector": "raftlog", "db": "sql", "table": "t"}
+    for id in range(8):
+        row, hints = {"id": id} | dict.fromkeys(columns), {"uniqueFingerprints": [str(id)]}
+        world.produce(({"id": id}, {"op": "c", "before": None, "after": row, "source": origin | hints}))
+    sizes, send = [], TableSink._send
+
+    async def measure(self, offsets, **content):
+        sizes.append(len(msgspec.msgpack.encode(content)))
+        return await send(self, offsets, **content)
+
+    monkeypatch.setattr(TableSink, "_send", measure)
+    monkeypatch.setattr(table_sink, "COMMAND_BYTES", 20_000)
+    await world.settle()
+    assert world.rows("select count(*) from t", "copy") == [[8]]
+    assert max(sizes) <= 20_000
 
 
 async def test_a_constraint_that_only_the_copy_has_evicts_no_row():

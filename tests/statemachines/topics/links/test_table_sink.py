@@ -181,6 +181,16 @@ async def test_a_tombstone_is_rejected_if_keys_do_not_name_rows():
     assert world.rows("select id from t order by id", "copy") == [["ada"], ["bob"]]
 
 
+async def test_a_delete_with_its_old_row_applies_although_keys_do_not_name_rows():
+    world = FakeLinkCluster()
+    world.sql("create table t (id text primary key)", db="copy")
+    world.fill()
+    delete = {"op": "d", "before": {"id": "ada"}, "after": None, "source": {"table": "t"}}
+    world.produce((b"bob", {"id": "ada"}), (b"eve", {"id": "bob"}), (b"bob", delete))
+    await world.settle()
+    assert (world.rows("select id from t", "copy"), world.refusals()) == ([["bob"]], [])
+
+
 async def test_a_row_of_the_columns_schema_and_payload_is_not_unwrapped():
     world = FakeLinkCluster()
     world.sql("create table t (schema text primary key, payload text)", db="copy")
