@@ -8,7 +8,7 @@ import hashlib
 import re
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from itertools import dropwhile, groupby, pairwise
+from itertools import accumulate, chain, dropwhile, groupby, pairwise
 from operator import itemgetter
 from typing import NamedTuple
 
@@ -48,14 +48,15 @@ def unique_indexes(db: Database, table: str) -> list[UniqueIndex]:
     for (_, is_partial, sql), rows in groupby(db.execute(_PARTS, (table,)).fetchall(), itemgetter(0, 1, 2)):
         names, collations, are_generated = zip(*(row[3:] for row in rows), strict=True)
         if is_partial or None in names:
-            columns, target = {}, _conflict_target(sql)
+            columns, target = {}, _from_parenthesis(sql)
         else:
             columns = dict(zip(names, collations, strict=True))
             target = (
                 f"({', '.join(f'{quoted(name)} collate {quoted(how)}' for name, how in columns.items())})"
             )
         is_plain = columns and not any(are_generated)
-        indexes.append(UniqueIndex(columns, target, "" if is_plain else _fingerprint(target, collations)))
+        fingerprint = "" if is_plain else _fingerprint(target, collations, TableColumns.of(db, table))
+        indexes.append(UniqueIndex(columns, target, fingerprint))
     return indexes
 
 
@@ -89,10 +90,10 @@ def evict_conflicts(
         db.executemany(f"delete from {quoted(table)} where ({key}) = ({', '.join('?' * len(names))})", found)
 
 
-def _conflict_target(create_index: str) -> str:
-    """Return the text of a `create index` statement from its first parenthesis to its last token."""
-    tokens = list(dropwhile(lambda token: token[0] != "(", SqlStatement.of(create_index).tokens()))
-    return create_index[tokens[0].start() : tokens[-1].end()]
+def _from_parenthesis(sql: str) -> str:
+    """Return the text of a `create` statement from its first parenthesis to its last token."""
+    tokens = list(dropwhile(lambda token: token[0] != "(", SqlStatement.of(sql).tokens()))
+    return sql[tokens[0].start() : tokens[-1].end()]
 
 
 def _may_select(target: str, other: UniqueIndex) -> bool:
@@ -108,15 +109,34 @@ def _may_select(target: str, other: UniqueIndex) -> bool:
     return has_same_terms and other_condition in ([], condition)
 
 
-def _fingerprint(target: str, collations: Sequence[str]) -> str:
-    """Hash the definition of an index. Topics store the result, so the result must never change."""
+def _fingerprint(target: str, collations: Sequence[str], table: TableColumns | None) -> str:
+    """Hash the definitions of an index and its columns. Topics store the result, so the result must never change."""
+    assert table is not None, "only ordinary tables have indexes"
     terms, condition = _parse(target)
-    parts = *("\0".join(words) for words in (*terms, condition)), *map(str.lower, collations)
+    clauses = _column_clauses(table, chain(*terms, condition))
+    parts = *("\0".join(words) for words in (*terms, condition, *clauses)), *map(str.lower, collations)
     return hashlib.sha256("\1".join(parts).encode()).hexdigest()[:16]
 
 
+def _column_clauses(table: TableColumns, words: Iterable[str]) -> list[list[str]]:
+    """Return the collations and generating expressions of the columns that these words use, also indirectly."""
+    definitions = _parse(_from_parenthesis(table.definition))[0][: len(table.columns)]
+    unvisited = {definition[0]: definition[1:] for definition in definitions}
+    clauses, names = [], list(words)
+    for name in names:  # grows by the words of each expression
+        definition = unvisited.pop(name, [])
+        depths = list(accumulate((word == "(") - (word == ")") for word in definition))
+        for at, word in enumerate(definition):
+            if depths[at] == 0 and word == "collate":
+                clauses.append([name, *definition[at : at + 2]])
+            elif depths[at] == 0 and word == "as":
+                clauses.append([name, *(expression := definition[at + 1 : depths.index(0, at + 1)])])
+                names += expression
+    return sorted(clauses)
+
+
 def _parse(target: str) -> tuple[list[list[str]], list[str]]:
-    """Return the words of each term of a conflict target, and the words of its `where` clause.
+    """Return the words of each item of a list in parentheses, and the words after the list.
 
     The result ignores whitespace, comments, the case and quotes of names, qualifiers and the sort order.
     """

@@ -283,10 +283,19 @@ async def test_the_fingerprint_of_an_index_is_stable():
     assert world.changes()[-1][1]["source"]["uniqueFingerprints"] == ["7bef2a4ff4d607c4"]
 
 
-async def test_the_same_index_on_a_column_of_another_collation_evicts_no_row():
-    world = source(KEYS["id"], "(id integer primary key, name collate nocase)")
+@pytest.mark.parametrize(
+    "columns, copy_columns, index",
+    [
+        ("name", "name collate nocase", "(name) where id > 0"),
+        ("name", "name collate nocase", "(length(name)) where name = 'a'"),
+        ("name, x as (name)", "name, x as (lower(name))", "(x)"),
+        ("name, x as (name), y as (x)", "name, x as (lower(name)), y as (x)", "(y)"),
+    ],
+)
+async def test_the_same_index_on_a_column_of_another_definition_evicts_no_row(columns, copy_columns, index):
+    world = source(f"(id integer primary key, {columns})", f"(id integer primary key, {copy_columns})")
     for db in ("sql", "copy"):
-        world.sql(f"{UNIQUE_INDEX} where id > 0", db=db)
+        world.sql(f"create unique index by_name on t {index}", db=db)
     world.sql("insert into t values (5, 'A')")
     await world.settle()
     assert world.rows("select id from t order by id", "copy") == [[1], [2], [3], [4]]
