@@ -200,12 +200,13 @@ def test_a_new_pod_template_is_a_release(sandbox: Sandbox) -> None:
     pods = Pods(sandbox)
     pods.start(range(3))
     pods.raftlog("machine add visits:Visits")
-    assert json.loads(pods.raftlog("call visit --machine visits")) == ["raftlog-1a"]
+    visit = "call visit --machine visits --idempotency-key"  # without a key, an election can fail the call
+    assert json.loads(pods.raftlog(f"{visit} first")) == ["raftlog-1a"]
     pods.revision = "raftlog-2b"
     for number in (2, 1, 0):
         pods.delete(number)
         pods.start([number])
-    assert json.loads(pods.raftlog("call visit --machine visits")) == ["raftlog-1a", "raftlog-2b"]
+    assert json.loads(pods.raftlog(f"{visit} second")) == ["raftlog-1a", "raftlog-2b"]
 
 
 def test_a_ready_pod_holds_up_an_update_while_the_next_pod_is_needed(sandbox: Sandbox) -> None:
