@@ -5,6 +5,7 @@ exceptions into results. `ClockPacing` decides when to read the clock, and `MaxD
 node's metrics.
 """
 
+import weakref
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, TypeVar
@@ -205,10 +206,14 @@ class CommandRunner:
         # A migration may follow within the same entry.
         new.index, new.log_time, new.left_out = old.index, old.log_time, old.left_out
         new._requires_secret = old._requires_secret
-        new._is_timer_held = self._is_timer_held
+        # A database keeps its last context until the state machine is garbage, so the context must not own the runner.
+        runner = weakref.proxy(self)
+        new._is_timer_held = partial(CommandRunner._is_timer_held, runner)
         if issubclass(cls := unwrapped_class(type(machine)), Machine) and has_unrelated_bases(cls):
-            names = TimerNames(cls, self._stored_timer_call, self._takes_effect)
-            new._check_timer_name = names.check
+            stored_call = partial(CommandRunner._stored_timer_call, runner)
+            new._check_timer_name = TimerNames(
+                cls, stored_call, partial(CommandRunner._takes_effect, runner)
+            ).check
         self.tables.shard_identity.attach(machine, self.context)
         self.context._secret = self.tables.secrets.secret
         self.set_level(level)
