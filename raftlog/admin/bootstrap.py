@@ -154,6 +154,19 @@ def awaits_restart(answer: object) -> bool:
     return any(condition.name == Notice.AWAITS_RESTART for condition in conditions)
 
 
+async def wait_for_restarts(operator: Operator, members: Sequence[Member], timeout: float) -> None:
+    """Wait while the nodes take turns to restart with the cluster's hash seed. A silent member may have its turn."""
+    now = asyncio.get_running_loop().time
+    addresses, deadline = [member.client_address for member in members], now() + timeout
+    while now() < deadline:
+        answers = (await operator.statuses(addresses)).values()
+        if all(
+            isinstance(each, StatusReply) and each.serving and not awaits_restart(each) for each in answers
+        ):
+            return
+        await asyncio.sleep(_POLL_SECONDS)
+
+
 async def write_record(plan: BootstrapPlan, operator: Operator, *, concurrently: bool = False) -> None:
     """Send the bootstrap record to every node that is waiting for it.
 

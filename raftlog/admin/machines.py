@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 
 from raftlog.admin import Forbidden, Refused, StatusReply, Unreachable
+from raftlog.admin.bootstrap import awaits_restart, wait_for_restarts
 from raftlog.admin.codec import ListedMachine
 from raftlog.admin.members import ChangeNotDone, ChangeUnknown, Members, Unled
 from raftlog.admin.reports.archives import describe_archive
@@ -110,6 +111,9 @@ async def add_machine(
     groups = range(added.group, added.group + (shards or 1))
     if late := await _wait_for_leaders(members, lambda entry: entry.group in groups, len(groups), timeout):
         raise ChangeUnknown(f"{added.name} is added, and does not run on {late} yet: see `raftlog status`")
+    # The first class of a user restarts the nodes, which would interrupt the caller's next steps.
+    if any(map(awaits_restart, (await members.operator.statuses(members.known)).values())):
+        await wait_for_restarts(members.operator, view.membership.members, timeout)
     return added
 
 

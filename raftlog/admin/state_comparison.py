@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from raftlog.admin import Forbidden, Refused, StatusReply, Unreachable
-from raftlog.admin.bootstrap import awaits_restart
+from raftlog.admin.bootstrap import awaits_restart, wait_for_restarts
 from raftlog.admin.codec import read_finding
 from raftlog.admin.members import Members, MembersView, Unled
 from raftlog.admin.reports.deployments import is_standby
@@ -103,7 +103,7 @@ async def compare(
     view, begin = await members.wait_for_leader(group), True
     statuses = await _statuses(members)
     if any(map(awaits_restart, statuses)):
-        await _wait_for_restarts(members, view, deadline)
+        await wait_for_restarts(members.operator, view.membership.members, timeout)
         deadline = asyncio.get_running_loop().time() + timeout
         view, statuses = await members.wait_for_leader(group), await _statuses(members)
     other_releases, earlier_failures = _check_releases(statuses, view), _failures(statuses, group)
@@ -144,18 +144,6 @@ async def compare(
         if begin:
             with suppress(Unreachable, Unled):
                 view = await members.view(group)
-
-
-async def _wait_for_restarts(members: Members, view: MembersView, deadline: float) -> None:
-    """Wait while the nodes take turns to restart with the cluster's hash seed. A silent member may have its turn."""
-    addresses = [member.client_address for member in view.membership.members]
-    while asyncio.get_running_loop().time() < deadline:
-        answers = (await members.operator.statuses(addresses)).values()
-        if all(
-            isinstance(each, StatusReply) and each.serving and not awaits_restart(each) for each in answers
-        ):
-            return
-        await asyncio.sleep(_POLL_SECONDS)
 
 
 async def _statuses(members: Members) -> list[StatusReply]:

@@ -93,6 +93,18 @@ def test_nodes_agree_on_a_secret_seed_and_keep_it_through_crashes_a_join_and_a_r
             assert client.call(Rota.all) == [order, order]
 
 
+def test_machine_add_waits_for_the_restarts_that_the_first_class_of_a_user_causes(tmp_path):
+    with ExitStack() as stack:
+        nodes = [
+            stack.enter_context(running_node(tmp_path / name, environ=PUBLIC)) for name in ("n1", "n2", "n3")
+        ]
+        addresses = [node.event("listening")["address"] for node in nodes]
+        succeed("init", *addresses)
+        succeed("machine", "add", SPEC, "--node", addresses[0], "--timeout", str(TIMEOUT))
+        starts = [sum('"listening"' in line for line in node.lines) for node in nodes]
+    assert sorted(starts) == [1, 2, 2]
+
+
 async def test_an_archive_is_read_under_the_seed_of_its_cluster(tmp_path):
     place = tmp_path / "archive"
     async with LocalCluster(tmp_path / "cluster", machine=SPEC) as cluster:
