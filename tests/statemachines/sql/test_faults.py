@@ -51,7 +51,7 @@ class Program:
         number, amount = self._calls * THREADS + self.number, self.random.randint(1, 20)
 
         def work(db: Connection) -> None:
-            balances = dict(db.execute(text("select id, balance from account")).tuples().all())
+            balances = dict(db.execute(text("select id, balance from account")).all())
             if balances[source] >= amount:
                 change = text("update account set balance = :balance where id = :id")
                 db.execute(change, {"id": source, "balance": balances[source] - amount})
