@@ -12,6 +12,7 @@ import pytest
 from show import counts
 
 HERE = Path(__file__).parent
+QUIX_PYTHON = HERE / ".quix/bin/python"
 CLICKS = 1_000
 
 
@@ -19,7 +20,7 @@ class Supervisor:
     """Runs `count.py`, and restarts it without its local state whenever it exits."""
 
     def __init__(self, brokers, state):
-        self._command, self._stopped = [sys.executable, HERE / "count.py", brokers, state], False
+        self._command, self._stopped = [QUIX_PYTHON, HERE / "count.py", brokers, state], False
         self._state, self._process = state, subprocess.Popen(self._command)
 
     def run(self):

@@ -12,14 +12,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.examples import quix
 from tests.jepsen_like.user.pytest_subprocess import REMOVED_VARIABLES
 from tests.support import ROOT
 from tests.support.seeds import sampled
 
 EXAMPLES = sorted(each.parent.name for each in (ROOT / "examples").glob("*/pytest.ini"))
 SAMPLE = ["etcd", "orders", "sqlalchemy_orders", "web_service"]
-OWN_PACKAGES = ["windowed_count"]
-"""Those that need more than the project's environment has."""
 START_SECONDS = 120
 _READY = re.compile(r"Ctrl-C|CTRL\+C|stands by|processing incoming messages")
 """What the programs that run until Ctrl-C print once they serve."""
@@ -52,23 +51,8 @@ def test_every_folder_is_listed_and_has_its_test() -> None:
 @pytest.mark.parametrize("example", sampled(EXAMPLES, SAMPLE))
 def test_its_own_test_passes(example: str, tmp_path: Path) -> None:
     folder, environment = copy_of(example, tmp_path), plain_environment()
-    if example in OWN_PACKAGES:
-        environment["PYTHONPATH"] = str(tmp_path / "packages")
-        install = [
-            sys.executable,
-            "-m",
-            "pip",
-            "install",
-            "-q",
-            "-r",
-            "requirements.txt",
-            "--target",
-            "../packages",
-        ]
-        if (
-            done := subprocess.run(install, cwd=folder, capture_output=True, text=True, check=False)
-        ).returncode:
-            pytest.skip(f"needs a package index: {done.stderr[-300:]}")
+    if example == "windowed_count":
+        quix.install_quix(folder)
     command = [sys.executable, "-m", "pytest", "-q", "-rs", "--tb=short", f"--basetemp={tmp_path / 'run'}"]
     done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -121,6 +105,8 @@ def test_its_readme_works_from_a_wheel_in_an_empty_environment(
     """On the ports that the README names, which must be free."""
     if any((ROOT / "examples" / example).glob("*.mjs")) and shutil.which("node") is None:
         pytest.skip("needs Node.js")
+    if example == "windowed_count":
+        quix.require_python()
     folder = copy_of(example, tmp_path)
     blocks = re.findall(r"^```sh\n(.*?)^```$", (folder / "README.md").read_text(), re.MULTILINE | re.DOTALL)
     first, *lines = "".join(blocks).replace("pip install ../..", f"pip install {wheel}").splitlines()

@@ -1,7 +1,6 @@
 """The windowed count of `examples/`, with Quix Streams, while its processes and the nodes are killed and paused."""
 
 import json
-import os
 import shutil
 import signal
 import subprocess
@@ -13,8 +12,8 @@ from itertools import cycle
 import pytest
 
 from statemachines.topics import Topics
+from tests.examples.quix import install_quix
 from tests.support import ROOT
-from tests.support.processes import run_program
 
 pytestmark = [pytest.mark.real, pytest.mark.accept]
 
@@ -24,20 +23,15 @@ STALLED_SECONDS = 180
 
 
 @pytest.fixture(scope="module")
-def environment(tmp_path_factory):
-    """With the example's own packages first on the path."""
-    packages = tmp_path_factory.mktemp("packages")
-    install = [sys.executable, "-m", "pip", "install", "-q", "--target", packages, "-r", "requirements.txt"]
-    if (done := run_program(install, cwd=EXAMPLE, timeout=None)).returncode:
-        pytest.skip(f"needs a package index with quixstreams: {done.stderr[-300:]}")
-    return {**os.environ, "PYTHONPATH": str(packages)}
+def quix_python(tmp_path_factory):
+    return install_quix(tmp_path_factory.mktemp("quix"))
 
 
 class Counters:
     """Two processes of `count.py`; one that has ended is started again, as a supervisor would."""
 
-    def __init__(self, brokers, folder, environment):
-        self._brokers, self._folder, self._environment = brokers, folder, environment
+    def __init__(self, brokers, folder, python):
+        self._brokers, self._folder, self._python = brokers, folder, python
         self.running = [self._start(0), self._start(1)]
 
     def restart_ended(self):
@@ -52,9 +46,9 @@ class Counters:
             shutil.rmtree(self._folder / f"state-{at}", ignore_errors=True)
 
     def _start(self, at):
-        command = [sys.executable, EXAMPLE / "count.py", self._brokers, self._folder / f"state-{at}"]
+        command = [self._python, EXAMPLE / "count.py", self._brokers, self._folder / f"state-{at}"]
         with (self._folder / f"counter-{at}.log").open("ab") as log:
-            return subprocess.Popen(command, env=self._environment, stdout=log, stderr=log)
+            return subprocess.Popen(command, stdout=log, stderr=log)
 
 
 class Counts:
@@ -128,7 +122,7 @@ def faults(cluster, counters):
 @pytest.mark.raft_cluster(machine=Topics, disk="volatile")
 @pytest.mark.parametrize("clicks, count", [(10_000, 2), (100_000, 20)])
 def test_each_click_is_counted_once_and_in_order(
-    raft_cluster, environment, tmp_path, record_property, clicks, count
+    raft_cluster, quix_python, tmp_path, record_property, clicks, count
 ):
     import confluent_kafka as kafka
     from confluent_kafka.admin import AdminClient, NewTopic
@@ -137,14 +131,14 @@ def test_each_click_is_counted_once_and_in_order(
     admin = AdminClient({"bootstrap.servers": brokers, "log_level": 0})
     for made in admin.create_topics([NewTopic(name, PARTITIONS) for name in ("clicks", "counts")]).values():
         made.result(30)
-    counters, step = Counters(brokers, tmp_path, environment), clicks // count
+    counters, step = Counters(brokers, tmp_path, quix_python), clicks // count
     counts, write = (
         Counts(kafka, brokers, counters),
         [sys.executable, EXAMPLE / "clicks.py", brokers, str(step)],
     )
     try:
         for written, fault in zip(range(0, clicks, step), faults(raft_cluster, counters), strict=False):
-            with subprocess.Popen(write, env=environment, stderr=subprocess.DEVNULL) as writer:
+            with subprocess.Popen(write, stderr=subprocess.DEVNULL) as writer:
                 counts.wait_for(written + 1)
                 record_property("left as a fault begins", written + step - counts.found.total())
                 end = fault()
