@@ -31,6 +31,7 @@ from jepsen_like.sim.plan import Archiving, Combination, Linking, Plan, Snapshot
 from jepsen_like.sim.swarm.archives import COPY, SOURCE, UNLIMITED_LOG
 from jepsen_like.sim.verdict import Run
 from raftlog.core.settings import Settings
+from raftlog.past.levels import RELEASE_0_4
 from raftlog.testing.network import NetworkConditions
 from tests.jepsen_like.sim.node.plan_builders import SECOND, deposed_leader_plan, plan
 from tests.support import ROOT
@@ -126,8 +127,8 @@ PLANS = {
         machine="journals",
         combination=Combination(features=(), has_kafka=False),
     ),
-    # A log of the last release names no code, so each node switches at another index.
-    "state_of_earlier_code_is_kept": replace(DEPLOYMENT, last_release=("n1", "n2", "n3")),
+    # A log of release 0.4 names no code, so each node switches at another index.
+    "state_of_earlier_code_is_kept": replace(DEPLOYMENT, old_level=RELEASE_0_4),
     "further_groups_keep_removed_voters": replace(
         plan(
             AddGroup(at=1, name="a"),
