@@ -131,6 +131,9 @@ def deliver(db: Database, id: str, delivery: Delivery, now: int) -> int:
         watch_table(db, id, delivery.table)
     if db.level < RELEASE_0_3:
         delivery = msgspec.structs.replace(delivery, rules={}, replaces=False, defers=False)
+    elif db.level < FINGERPRINT_LEVEL:
+        rules = {at: msgspec.structs.replace(rule, fingerprints=()) for at, rule in delivery.rules.items()}
+        delivery = msgspec.structs.replace(delivery, rules=rules)
     writes = [
         Write(part, at, delivery.statements[sql], values, delivery.rules.get(sql, Rule()))
         for part, at, sql, values in delivery.writes
@@ -201,7 +204,7 @@ def _write(db: Database, table: str, writes: Sequence[Write]) -> Iterator[tuple[
         if not write.statement:
             yield write, str(write.values[0])
         elif not are_done and (reason := _try_writes(db, [write])) is not None:
-            evicts = write.rule.eviction or (write.rule.fingerprints and db.level >= FINGERPRINT_LEVEL)
+            evicts = write.rule.eviction or write.rule.fingerprints
             if not (evicts and may_evict()) or _try_writes(db, [write], evict_from=table) is not None:
                 yield write, reason
 
@@ -210,7 +213,7 @@ def _evict(db: Database, table: str, write: Write) -> None:
     """Delete the stale rows that conflict with a write."""
     if write.rule.eviction:
         db.executemany(write.rule.eviction, [write.values])
-    if write.rule.fingerprints and db.level >= FINGERPRINT_LEVEL:
+    if write.rule.fingerprints:
         evict_conflicts(db, table, write.rule.insert, write.values, write.rule.fingerprints)
 
 
