@@ -6,7 +6,7 @@ columns, and any other index by its fingerprint, so no SQL from a topic is ever 
 
 import hashlib
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from contextlib import suppress
 from itertools import accumulate, chain, dropwhile, groupby, pairwise
 from operator import itemgetter
@@ -112,15 +112,16 @@ def _may_select(target: str, other: UniqueIndex) -> bool:
 def _fingerprint(target: str, collations: Sequence[str], table: TableColumns | None) -> str:
     """Hash the definitions of an index and its columns. Topics store the result, so the result must never change."""
     assert table is not None, "only ordinary tables have indexes"
-    terms, condition = _parse(target)
-    clauses = _column_clauses(table, chain(*terms, condition))
+    columns = {_folded(column.name) for column in table.columns}
+    terms, condition = _parse(target, columns)
+    definitions = _parse(_from_parenthesis(table.definition), columns)[0][: len(columns)]
+    clauses = _column_clauses(definitions, chain(*terms, condition))
     parts = *("\0".join(words) for words in (*terms, condition, *clauses)), *map(str.lower, collations)
     return hashlib.sha256("\1".join(parts).encode()).hexdigest()[:16]
 
 
-def _column_clauses(table: TableColumns, words: Iterable[str]) -> list[list[str]]:
+def _column_clauses(definitions: Iterable[list[str]], words: Iterable[str]) -> list[list[str]]:
     """Return the collations and generating expressions of the columns that these words use, also indirectly."""
-    definitions = _parse(_from_parenthesis(table.definition))[0][: len(table.columns)]
     unvisited = {definition[0]: definition[1:] for definition in definitions}
     clauses, names = [], list(words)
     for name in names:  # grows by the words of each expression
@@ -135,7 +136,7 @@ def _column_clauses(table: TableColumns, words: Iterable[str]) -> list[list[str]
     return sorted(clauses)
 
 
-def _parse(target: str) -> tuple[list[list[str]], list[str]]:
+def _parse(target: str, columns: Container[str] | None = None) -> tuple[list[list[str]], list[str]]:
     """Return the words of each item of a list in parentheses, and the words after the list.
 
     The result ignores whitespace, comments, the case and quotes of names, qualifiers and the sort order.
@@ -154,13 +155,22 @@ def _parse(target: str) -> tuple[list[list[str]], list[str]]:
     for term in terms:
         if len(term) > 1 and term[-1][0].lower() in ("asc", "desc"):  # elsewhere, such a word is a column
             term.pop()
-    return [_words(term) for term in terms], _words(tokens)
+    return [_words(term, columns) for term in terms], _words(tokens, columns)
 
 
-def _words(tokens: Iterable[re.Match[str]]) -> list[str]:
-    """Return strings as they are, and other tokens in lower case, without quotes or qualifiers."""
-    words = [
-        token[0] if token[0].startswith("'") else SqlStatement.unquoted(token).encode().lower().decode()
-        for token in tokens
-    ]
+def _words(tokens: Iterable[re.Match[str]], columns: Container[str] | None) -> list[str]:
+    """Return strings as they are, and other tokens in lower case, without quotes or qualifiers.
+
+    With `columns`, text in double quotes that names no column or collation is a string, as it is for SQLite.
+    """
+    words = list[str]()
+    for token in tokens:
+        text, name = token[0], _folded(SqlStatement.unquoted(token))
+        is_name = columns is None or name in columns or words[-1:] == ["collate"]
+        words.append(text if text[0] == "'" or (text[0] == '"' and not is_name) else name)
     return [word for word, following in pairwise([*words, ""]) if "." not in (word, following)]
+
+
+def _folded(name: str) -> str:
+    """Return a name with its ASCII letters in lower case. SQLite folds no other letters."""
+    return name.encode().lower().decode()

@@ -207,6 +207,7 @@ async def test_values_are_swapped_in_any_unique_index(definition, index, copy_in
     [
         ("(name) where id > 0", "(name collate nocase) where id > 0"),
         ("(lower(name)) where id < 5", "(lower(name)) where id < 6"),
+        ('(replace(name, "a", "a"))', '(replace(name, "A", "a"))'),
         ("(replace(name, 'B', 'a'))", "(replace(name, 'A', 'a'))"),
         ("(replace(name, 'a', 'a'))", "(replace(name, 'A', 'a'))"),
     ],
@@ -289,6 +290,7 @@ async def test_the_fingerprint_of_an_index_is_stable():
         ("name", "name collate nocase", "(name) where id > 0"),
         ("name", "name collate nocase", "(length(name)) where name = 'a'"),
         ("name, x as (name)", "name, x as (lower(name))", "(x)"),
+        ('name, x as (replace(name, "a", "a"))', 'name, x as (replace(name, "A", "a"))', "(x)"),
         ("name, x as (name), y as (x)", "name, x as (lower(name)), y as (x)", "(y)"),
     ],
 )
