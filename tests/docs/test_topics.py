@@ -12,7 +12,7 @@ import pytest
 from tests.docs.hosts import Hosts
 from tests.docs.pages import blocks
 from tests.docs.reader import follow
-from tests.statemachines.topics.kafka.test_sasl import with_access_list
+from tests.statemachines.topics.kafka.secured_node import with_access_list
 from tests.support import ROOT
 
 pytestmark = [
