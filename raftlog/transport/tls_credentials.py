@@ -53,6 +53,15 @@ class NodeCredentials:
         host = normalize_host(host)
         return host in self.hosts or f"*.{host.partition('.')[2]}" in self.hosts
 
+    def why_rejected(self, hosts: Sequence[str]) -> str | None:
+        """Return why a node with the same authorities would reject the certificate, or None.
+
+        The trial uses the first of `hosts` that the certificate names. Dialers report a missing name themselves.
+        """
+        host = next(filter(self.covers, hosts), None)
+        reason = host and _why_openssl_fails(self, host)
+        return reason and _rejection(self.files, reason)
+
 
 async def check_renewal(new: NodeCredentials, current: NodeCredentials, hosts: Sequence[str]) -> None:
     """Connect `new` to itself, as two nodes would, with both of the TLS libraries that nodes use.
@@ -75,11 +84,15 @@ async def check_renewal(new: NodeCredentials, current: NodeCredentials, hosts: S
             if reason == await _why_grpc_fails(current, host, mutual=False):
                 continue
         else:
-            raise BadTlsFiles(f"a node that trusts {new.files.ca} would reject {new.files.cert} {reason}")
+            raise BadTlsFiles(_rejection(new.files, reason))
         if reason is not None:
             raise CertificateUnusable(
                 f"a trial connection with {new.files.cert} failed: {reason}; {_KEY_TYPES}"
             )
+
+
+def _rejection(files: TlsFiles, reason: str) -> str:
+    return f"a node that trusts {files.ca} would reject {files.cert} {reason}"
 
 
 def _why_openssl_fails(credentials: NodeCredentials, host: str) -> str | None:

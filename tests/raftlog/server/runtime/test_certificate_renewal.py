@@ -16,6 +16,7 @@ from raftlog.server import Server
 from raftlog.server.runtime import certificate_renewal
 from raftlog.server.runtime.certificate_renewal import CertificateRenewal
 from raftlog.transport import tls_credentials
+from raftlog.transport.address import Address
 from raftlog.transport.tls import BadTlsFiles, TlsFiles
 from raftlog.transport.tls_grpc import CertificateNotReplaced, CertificateUnusable
 from raftlog.transport.tls_reload import ServerTls
@@ -99,6 +100,27 @@ async def test_a_certificate_that_peers_would_reject_is_not_used(files, mistake,
     await node.assert_rejects(reason)
     issue(files.ca.parent)
     await node.assert_accepts()
+
+
+@pytest.mark.parametrize(
+    "mistake, mutual, reason",
+    [
+        ({"days": (-9, -1)}, True, "has expired"),
+        ({"uses": [Use.SERVER_AUTH]}, True, "as a client's certificate"),
+        ({"uses": [Use.CLIENT_AUTH]}, False, "as a server's certificate"),
+        ({"uses": [Use.SERVER_AUTH]}, False, None),
+        ({}, True, None),
+    ],
+)
+async def test_a_starting_node_says_why_peers_will_reject_its_certificate(
+    files, tmp_path, mistake, mutual, reason
+):
+    issue(files.ca.parent, hosts=("." + HOST, "localhost"), **mistake)
+    settings = options(tmp_path / "n1", tls=replace(files, mutual=mutual), listen=Address("localhost", 0))
+    logged = []
+    async with Server(settings, on_event=lambda text, fields: logged.append(text)):
+        rejections = [text for text in logged if "would reject" in text]
+    assert [reason in text for text in rejections] == ([True] if reason else [])
 
 
 async def test_a_certificate_needs_its_chain(files):
