@@ -143,8 +143,11 @@ class FillLink(_Link, frozen=True, kw_only=True, tag="fill"):
 
     - The primary key comes from the row, or else from the record's key: a JSON object, or the plain or JSON value of a
       single column. In a table without a primary key, each record adds a row, unless its key is `{"rowid": ...}`.
-    - A tombstone's key is read in the way that matched the rows of earlier records. If keys have differed from their
-      rows' primary keys, tombstones are rejected. So is an update that changes the table's key but not its own.
+    - A tombstone's key is read in the way that matched the rows of earlier records. Fields beyond the table's primary
+      key are ignored. If a key has named another row than its value did, tombstones are rejected.
+    - An update that changes the table's primary key is rejected. Debezium and links send a delete and an insert.
+    - The table's definition decides which records are about the same row. A key with `collate nocase` merges rows,
+      and `on conflict ignore` or `replace` resolves a conflict instead of rejecting the record.
     - An `integer` column takes whole numbers and booleans, a `real` column takes numbers, and a `text` column takes
       strings, arrays and objects. Except in a `real` column, a number is never silently rounded.
     - Validating rows against a JSON Schema needs the extra `jsonschema` on the nodes.
@@ -184,9 +187,9 @@ class FillLink(_Link, frozen=True, kw_only=True, tag="fill"):
       the key in Debezium's own source is not detected.
     - In a table made by `create`, the source's dropped columns remain and hold nulls.
     - If a stale row holds a value that is unique in the source, the link deletes that row, and a later record
-      restores it. A partial or expression index must have the same definition in both tables, and so must the
-      columns that an index uses. The record is rejected instead if the delete could cascade, or if only the copy has a
-      second unique index on the same terms.
+      restores it or goes to the dead letter topic. A partial or expression index must have the same definition in both
+      tables, and so must the columns that an index uses. The record is rejected instead if the delete could cascade,
+      or if only the copy has a second unique index on the same terms.
     - A row can reference a later row of its table only if both arrive in one batch of at most 256 kB.
 
     Values from Debezium, with schemas:

@@ -148,11 +148,13 @@ class RowWriter:
             raise RecordRejected("its primary key has a null, which does not identify one row")
         if row is None:
             return self._delete(change, key, alternatives)
-        if change.old and not self.has_key(change.key_names):
+        if change.old:
             old_key = {}
             with suppress(RecordRejected):
                 old_key = self._values(_only(change.old, self._keys), change)
             if any(value not in (None, key.get(name)) for name, value in old_key.items()):
+                if self.has_key(change.key_names):
+                    raise RecordRejected("it changes the table's primary key: send a delete and an insert")
                 raise RecordRejected(f"it changes the table's primary key, and {_UNRELATED_KEYS}")
         if unchanged := [name for name, value in row.items() if isinstance(value, Unchanged)]:
             return self._update(values, key, unchanged[0])

@@ -2,6 +2,7 @@
 
 import gzip
 import json
+from itertools import pairwise
 
 import pytest
 
@@ -189,6 +190,19 @@ async def test_a_delete_with_its_old_row_applies_although_keys_do_not_name_rows(
     world.produce((b"bob", {"id": "ada"}), (b"eve", {"id": "bob"}), (b"bob", delete))
     await world.settle()
     assert (world.rows("select id from t", "copy"), world.refusals()) == ([["bob"]], [])
+
+
+@pytest.mark.parametrize("key", [b'{"id": 1}', b'{"id": 2}', b"1", b'{"v": "a"}'])
+async def test_an_update_of_the_primary_key_is_rejected_under_any_key(key):
+    world = FakeLinkCluster()
+    world.sql("create table t (id integer primary key, v text)", db="copy")
+    world.fill()
+    rows = [{"id": 1, "v": "a"}, {"id": 1, "v": "b"}, {"id": 2, "v": "b"}]
+    updates = [{"op": "u", "before": a, "after": b, "source": {"table": "t"}} for a, b in pairwise(rows)]
+    world.produce(*((key, value) for value in (rows[0], *updates)))
+    await world.settle()
+    assert [(at, "changes the table's primary key" in why) for at, why in world.refusals()] == [(2, True)]
+    assert world.rows("select * from t", "copy") == [[1, "b"]]
 
 
 async def test_a_row_of_the_columns_schema_and_payload_is_not_unwrapped():
