@@ -293,7 +293,7 @@ def _make_nodes(
                 f"start it with `{typed_command()} serve --data-dir {shlex.quote(str(data_dir))}{runs}` and the flags "
                 f"of its address, the others too; then `{typed_command()} init` with all their addresses, unless "
                 "they have --cluster"
-                f"{_multi_machine_advice(contents.listed, name)}"
+                f"{_built_in_advice(name)}{_multi_machine_advice(contents.listed)}"
             )
         else:
             assert directory is not None, "either --data-dir or --dir must be given"
@@ -400,17 +400,18 @@ def _describe_replicas(listed: GroupList, name: str, nodes: int) -> str:
     )
 
 
-def _multi_machine_advice(listed: GroupList, first: str) -> str:
-    """Return advice on the flags and imports that nodes with several state machines need, or "" for just one.
-
-    `first` is the class name of the state machine in group 0.
-    """
-    short = default_name(first)
-    own = (
-        f". For raftlog's own {first}, write --machine {short}"
+def _built_in_advice(name: str) -> str:
+    """Return the flag for the built-in state machine with this class name, or "" if none is needed or known."""
+    short = default_name(name)
+    return (
+        f". For raftlog's own {name}, write --machine {short}"
         if short in SHORT_NAMES and short != "kv"
         else ""
     )
+
+
+def _multi_machine_advice(listed: GroupList) -> str:
+    """Return advice on the flags and imports that nodes with several state machines need, or "" for just one."""
     machines = ", ".join(
         dict.fromkeys(
             f"{machine_name_in(group.name)}={group.spec}"
@@ -420,8 +421,7 @@ def _multi_machine_advice(listed: GroupList, first: str) -> str:
     )
     return (
         machines
-        and f"{own}. The other state machines need no flag, but each node must be able to import them: "
-        f"{machines}"
+        and f". The other state machines need no flag, but each node must be able to import them: {machines}"
     )
 
 
@@ -448,6 +448,7 @@ def _prepare_cluster_directory(
         if flag_class != name:
             raise CommandFailed(
                 f"the backup is of the state machine {name!r}, not {flag_class!r}: name it with --machine"
+                f"{_built_in_advice(name)}"
             )
         listed_machine_loader(contents.listed, flags[1:])
         if (directory / CLUSTER_FILE).exists():

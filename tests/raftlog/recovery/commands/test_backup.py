@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.raftlog.recovery.backup import samples
 from tests.raftlog.recovery.backup.samples import write
 from tests.support.processes import raftlog, succeed
 
@@ -123,3 +124,14 @@ def test_a_restore_that_makes_no_sense_writes_nothing(
     assert (done.code, reason in done.error) == (code, True), done
     assert not (tmp_path / "absent").exists()
     assert len(list(full.iterdir())) == 2
+
+
+def test_a_restore_names_the_flag_of_a_built_in_state_machine(tmp_path, monkeypatch):
+    class Queue(samples.Counter):
+        name = "Queue"
+
+    monkeypatch.setattr(samples, "Counter", Queue)
+    write(backup := tmp_path / "b")
+    advice = "For raftlog's own Queue, write --machine queue"
+    assert advice in raftlog("restore", backup, "--dir", tmp_path / "cluster").error
+    assert advice in " ".join(succeed("restore", backup, "--data-dir", tmp_path / "node").split())
