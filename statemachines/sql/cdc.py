@@ -18,6 +18,7 @@ from statemachines.sql.change_recorder import (
     has_outdated_triggers,
     record_removal,
     remove_triggers,
+    spellings,
 )
 from statemachines.sql.errors import SqlError
 from statemachines.sql.subscribers import (
@@ -83,7 +84,7 @@ class FollowedTables(SqlMachine):
             raise ChangesLost(name)
         if existing is not None and existing.tables == wanted:
             return existing.position
-        for table in wanted:
+        for table in spellings(db, set(wanted)):
             if table in INTERNAL_TABLES or not db.execute(_FIND_TABLE, (table,)).fetchone():
                 raise SqlError(f"there is no table {table} whose changes can be followed", 0)
         with self._recorder.paused():

@@ -1,7 +1,7 @@
 """`ChangeRecorder` and its triggers, which record the changes of followed tables in `raftlog_changes`.
 
 Because triggers write the records, a change that is rolled back leaves no record. The triggers are recreated on
-every schema change.
+every schema change that can affect them.
 """
 
 import sqlite3
@@ -32,6 +32,10 @@ from statemachines.sql.write_graph import BlindSpots, WriteGraph, is_capture_exa
 _MAX_COLUMNS = 990
 """The column limit of a followed table. A change stores each column twice, and SQLite allows 2,000 columns."""
 _OWN_TRIGGERS = "from sqlite_schema where type = 'trigger' and name like 'raftlog~_changes~_%' escape '~'"
+_KEPT_TRIGGERS_LEVEL = 12
+"""The first feature level at which a schema change of unrelated tables leaves the triggers in place."""
+_SPELLINGS_LEVEL = 12
+"""The first feature level at which subscribers can follow a table with a capital letter beyond ASCII."""
 WAIT_SECONDS = 5.0
 """How long a subscriber's long poll waits for a change before it returns an empty page."""
 
@@ -134,6 +138,8 @@ class ChangeRecorder:
                     work()
                     remove_triggers(db)
                     add_triggers(db)
+                elif db.agreed_level >= _KEPT_TRIGGERS_LEVEL and not _may_affect_triggers(db, statement):
+                    work()
                 elif db.agreed_level >= RELEASE_0_6 and statement.words[:2] == (
                     "create",
                     "unique",
@@ -211,6 +217,14 @@ def _may_write_recorded_table(db: Database, table: str) -> bool:
     return bool(recorded & WriteGraph(db).reached_by_triggers(table))
 
 
+def _may_affect_triggers(db: Database, statement: SqlStatement) -> bool:
+    """Return False if a schema change neither names a recorded table nor adds a path by which writes can reach one."""
+    words = {statement.unquoted(token).lower() for token in statement.tokens()}
+    recorded = followed_tables(db) | {source.name.lower() for source in recorded_sources(db)}
+    # A virtual table creates tables that the statement does not name.
+    return not words.isdisjoint({"references", "rename", "trigger", "virtual", *recorded})
+
+
 def _create_unique_index(db: Database, work: Callable[[], sqlite3.Cursor]) -> None:
     """Run `create unique index`, and start a new snapshot of each source that gains a unique key.
 
@@ -247,7 +261,7 @@ def _may_be_half_done(db: Database, graph: WriteGraph, statement: SqlStatement, 
         return False
     # If `raise(fail)` leaves rows without their parent, SQLite reports the foreign key instead and resets `changes()`,
     # but may not undo the statement. Only those rows distinguish that case from an ordinary violation.
-    for name in sorted(graph.reached(table)):
+    for name in spellings(db, graph.reached(table)):
         orphans = f"select 1 from pragma_foreign_key_check({quoted(name, chr(39))}) limit 1"
         try:
             if db.execute_internal(orphans).fetchall():
@@ -257,6 +271,16 @@ def _may_be_half_done(db: Database, graph: WriteGraph, statement: SqlStatement, 
             if error.sqlite_errorcode != sqlite3.SQLITE_ERROR:
                 raise
     return False
+
+
+def spellings(db: Database, tables: set[str]) -> list[str]:
+    """Return names under which SQLite finds these lower-case tables. SQLite ignores the case of ASCII letters only."""
+    if db.agreed_level < _SPELLINGS_LEVEL:
+        return sorted(tables)
+    rows = db.execute_internal("select cast(name as blob) from sqlite_schema where type = 'table'").fetchall()
+    stored = [name.lower().decode(errors="replace") for (name,) in rows]
+    found = {name for name in stored if name.lower() in tables}
+    return sorted(found | (tables - {name.lower() for name in found}))
 
 
 def blind_spots(db: Database, tables: set[str]) -> dict[str, BlindSpots]:

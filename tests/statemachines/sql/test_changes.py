@@ -212,6 +212,24 @@ def test_a_subscriber_stops_where_a_cascade_was_interrupted(
     assert rest(unaffected) == []
 
 
+def test_names_may_have_capitals_beyond_ascii(client: LocalClient) -> None:
+    run(
+        client,
+        "create table Ärger (id integer primary key)",
+        "create table Übel (id references Ärger on delete cascade)",
+        "create trigger guard before delete on Übel begin select raise(fail, 'no'); end",
+    )
+    stream = follow(client, "ÄRGER")
+    with connect(client, foreign_keys="on") as connection:
+        connection.execute("insert into Ärger values (1)")
+        connection.execute("insert into Übel values (1)")
+        with pytest.raises(sqlite3.IntegrityError):
+            connection.execute("delete from Ärger")
+    assert step(stream) == Change(1, "Ärger", None, {"id": 1})
+    with pytest.raises(SqlError, match="a change of Ärger may be missing"):
+        step(stream)
+
+
 @pytest.mark.parametrize(
     "write", ["delete from t where id = 2", "update t set note = 'x'", "update t set id = 9 where id = 1"]
 )
