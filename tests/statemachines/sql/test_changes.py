@@ -212,6 +212,19 @@ def test_a_subscriber_stops_where_a_cascade_was_interrupted(
     assert rest(unaffected) == []
 
 
+def test_a_missing_table_cannot_be_followed_along_with_an_existing_table(client: LocalClient) -> None:
+    with pytest.raises(SqlError, match="there is no table missing"):
+        client.call(Sql.follow, "mailer", ["t", "missing"])
+
+
+def test_level_11_still_rejects_a_capital_beyond_ascii() -> None:
+    client = LocalClient()
+    client.use_level(11)
+    run(client, "create table Ärger (id)")
+    with pytest.raises(SqlError, match="there is no table ärger"):
+        client.call(Sql.follow, "mailer", ["Ärger"])
+
+
 def test_names_may_have_capitals_beyond_ascii(client: LocalClient) -> None:
     run(
         client,

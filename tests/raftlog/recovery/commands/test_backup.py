@@ -135,3 +135,9 @@ def test_a_restore_names_the_flag_of_a_built_in_state_machine(tmp_path, monkeypa
     advice = "For raftlog's own Queue, write --machine queue"
     assert advice in raftlog("restore", backup, "--dir", tmp_path / "cluster").error
     assert advice in " ".join(succeed("restore", backup, "--data-dir", tmp_path / "node").split())
+
+
+def test_a_restore_does_not_call_a_users_state_machine_built_in(backup: Path, tmp_path: Path) -> None:
+    error = raftlog("restore", backup, "--dir", tmp_path / "cluster").error
+    assert "name it with --machine" in error
+    assert "raftlog's own" not in error

@@ -118,9 +118,16 @@ async def test_a_starting_node_says_why_peers_will_reject_its_certificate(
     issue(files.ca.parent, hosts=("." + HOST, "localhost"), **mistake)
     settings = options(tmp_path / "n1", tls=replace(files, mutual=mutual), listen=Address("localhost", 0))
     logged = []
-    async with Server(settings, on_event=lambda text, fields: logged.append(text)):
-        rejections = [text for text in logged if "would reject" in text]
-    assert [reason in text for text in rejections] == ([True] if reason else [])
+    async with Server(settings, on_event=lambda text, fields: logged.append((text, fields.get("level")))):
+        rejections = [(text, level) for text, level in logged if "would reject" in text]
+    assert [(reason in text, level) for text, level in rejections] == ([(True, "warning")] if reason else [])
+
+
+def test_the_startup_trial_skips_hosts_that_the_certificate_does_not_name(files):
+    issue(files.ca.parent, days=(-9, -1))
+    credentials = tls_credentials.NodeCredentials(files)
+    assert credentials.why_rejected(["other.example"]) is None
+    assert "has expired" in credentials.why_rejected(["other.example", HOST])
 
 
 async def test_a_certificate_needs_its_chain(files):

@@ -205,6 +205,25 @@ async def test_an_update_of_the_primary_key_is_rejected_under_any_key(key):
     assert world.rows("select * from t", "copy") == [[1, "b"]]
 
 
+@pytest.mark.parametrize(
+    "before, is_rejected",
+    [
+        ({"shop": 7, "id": 2}, True),
+        ({"shop": None, "id": None}, False),
+        ({"shop": 7, "id": "__debezium_unavailable_value"}, False),
+    ],
+)
+async def test_an_update_is_rejected_only_if_a_known_part_of_its_old_key_differs(before, is_rejected):
+    world = FakeLinkCluster()
+    world.sql("create table t (shop, id, v, primary key (shop, id))", db="copy")
+    world.fill()
+    key = {"shop": 7, "id": 1}
+    world.produce((key, {"op": "u", "before": before, "after": key | {"v": "b"}, "source": {"table": "t"}}))
+    await world.settle()
+    assert ["send a delete and an insert" in why for _, why in world.refusals()] == [True] * is_rejected
+    assert world.rows("select * from t", "copy") == ([] if is_rejected else [[7, 1, "b"]])
+
+
 async def test_a_row_of_the_columns_schema_and_payload_is_not_unwrapped():
     world = FakeLinkCluster()
     world.sql("create table t (schema text primary key, payload text)", db="copy")
