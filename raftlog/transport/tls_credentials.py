@@ -36,8 +36,7 @@ class NodeCredentials:
         self.grpc_server = files.server_certificate()
         self.grpc_client = files.channel_credentials()
         self.ssl_server = files.http_context()
-        # A direct port verifies any certificate that it gets, and without mutual TLS ours may be for servers only.
-        self.ssl_client = (files if files.mutual else TlsFiles(files.ca)).client_context()
+        self.ssl_client = _client_context(files)
         self.expires_at = files.certificate_ends()
         """The certificate's expiry in seconds since the Unix epoch, or infinity if it cannot be parsed."""
         self.hosts = _hosts_in(files.certificate_chain())
@@ -53,13 +52,15 @@ class NodeCredentials:
         host = normalize_host(host)
         return host in self.hosts or f"*.{host.partition('.')[2]}" in self.hosts
 
-    def why_rejected(self, hosts: Sequence[str]) -> str | None:
-        """Return why a node with the same authorities would reject the certificate, or None.
+    def why_rejected(self) -> str | None:
+        """Return why a node with the same authorities would reject the certificate under any name, or None.
 
-        The trial uses the first of `hosts` that the certificate names. Dialers report a missing name themselves.
+        Raises:
+            BadTlsFiles: a file has become unreadable.
         """
-        host = next(filter(self.covers, hosts), None)
-        reason = host and _why_openssl_fails(self, host)
+        client = _client_context(self.files)
+        client.check_hostname = False  # dialers report a missing name themselves
+        reason = _why_handshake_fails(client, self.ssl_server, None)
         return reason and _rejection(self.files, reason)
 
 
@@ -75,9 +76,9 @@ async def check_renewal(new: NodeCredentials, current: NodeCredentials, hosts: S
     """
     any_host = (new.hosts or hosts)[0].replace("*", "any")
     for host in [host for host in hosts if current.covers(host)] or [any_host]:
-        if (reason := _why_openssl_fails(new, host)) is None:
+        if (reason := _why_handshake_fails(new.ssl_client, new.ssl_server, host)) is None:
             reason = await _why_grpc_fails(new, host, mutual=new.files.mutual)
-        elif reason == _why_openssl_fails(current, host):
+        elif reason == _why_handshake_fails(current.ssl_client, current.ssl_server, host):
             # A node need not be able to dial itself: it may trust only the authority of its clients. Such a node can
             # still renew its certificate, provided that gRPC gets as far with the new one.
             reason = await _why_grpc_fails(new, host, mutual=False)
@@ -95,12 +96,17 @@ def _rejection(files: TlsFiles, reason: str) -> str:
     return f"a node that trusts {files.ca} would reject {files.cert} {reason}"
 
 
-def _why_openssl_fails(credentials: NodeCredentials, host: str) -> str | None:
+def _client_context(files: TlsFiles) -> ssl.SSLContext:
+    # A direct port verifies any certificate that it gets, and without mutual TLS ours may be for servers only.
+    return (files if files.mutual else TlsFiles(files.ca)).client_context()
+
+
+def _why_handshake_fails(client: ssl.SSLContext, server: ssl.SSLContext, host: str | None) -> str | None:
     """Run a whole handshake in memory. Return in which role the certificate is rejected and why, or None."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     verifiers = {
-        "server": credentials.ssl_client.wrap_bio(to_client, to_server, server_hostname=host),
-        "client": credentials.ssl_server.wrap_bio(to_server, to_client, server_side=True),
+        "server": client.wrap_bio(to_client, to_server, server_hostname=host),
+        "client": server.wrap_bio(to_server, to_client, server_side=True),
     }
     for _ in range(_ROUND_TRIPS):
         for role, verifier in list(verifiers.items()):

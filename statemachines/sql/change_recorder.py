@@ -11,6 +11,7 @@ from contextlib import contextmanager, nullcontext
 from raftlog import Database
 from raftlog.extend import AnswerLater, SqlStatement
 from raftlog.past.levels import RELEASE_0_5, RELEASE_0_6
+from statemachines.sql.links.latest_rows import LATEST_INDEX
 from statemachines.sql.links.replaced_tables import note_removal
 from statemachines.sql.links.sources import add_source_triggers, recorded_sources, request_snapshot
 from statemachines.sql.links.trigger_bodies import STORED_ROW, trigger_bodies
@@ -222,7 +223,7 @@ def _may_affect_triggers(db: Database, statement: SqlStatement) -> bool:
     words = {statement.unquoted(token).lower() for token in statement.tokens()}
     recorded = followed_tables(db) | {source.name.lower() for source in recorded_sources(db)}
     # A virtual table creates tables that the statement does not name.
-    return not words.isdisjoint({"references", "rename", "trigger", "virtual", *recorded})
+    return not words.isdisjoint({"references", "rename", "trigger", "virtual", LATEST_INDEX, *recorded})
 
 
 def _create_unique_index(db: Database, work: Callable[[], sqlite3.Cursor]) -> None:

@@ -167,11 +167,10 @@ class GrpcPort:
     async def start(self) -> None:
         """Start serving. pb.Admin responds at once; pb.Log and pb.Peer respond once the node runs."""
         self._context.log(f"access: {self._context.access}")
-        # Peers only see a closed connection. A node without peers can serve clients that trust another authority.
-        if self._tls is not None and (reason := self._tls.current.why_rejected(self._certified_hosts())):
+        # Peers only see a closed connection. This is no error, because a node without peers can still serve clients.
+        if self._tls is not None and (reason := self._tls.current.why_rejected()):
             self._context.log(
-                f"{reason}. Nodes need valid certificates for both server and client authentication",
-                level="warning",
+                f"{reason}; replace the certificate if the cluster has other nodes", level="warning"
             )
         await self._server.start()
         self.health.set(ADMIN, serving=True)

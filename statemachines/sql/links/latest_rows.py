@@ -10,9 +10,10 @@ from statemachines.sql.links.columns import TableColumns, storage_key
 from statemachines.sql.subscribers import LATEST_TABLE, retained_range
 from statemachines.sql.values import quoted
 
+LATEST_INDEX = f"{LATEST_TABLE}_key"
 _CREATE = (
     f"create table if not exists {LATEST_TABLE} (position integer primary key, layout integer, key)",
-    f"create index if not exists {LATEST_TABLE}_key on {LATEST_TABLE} (layout, key)",
+    f"create index if not exists {LATEST_INDEX} on {LATEST_TABLE} (layout, key)",
 )
 _FOLDED = {"nocase": "lower({})", "rtrim": "rtrim({})"}
 """For each collation, SQL that maps equal texts to identical texts."""

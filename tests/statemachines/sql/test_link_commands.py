@@ -35,6 +35,7 @@ def test_a_migration_commits_although_rows_are_copied_meanwhile():
         ("alter table 'Früh' add column b", True),
         ('alter table "Ärger" add column b', True),
         ("alter table plain add column b references parent on delete cascade", True),
+        ("drop index if exists raftlog_changes_latest_key", True),
         ("alter table plain rename to renamed", True),
         ("create trigger more after insert on plain begin select 1; end", True),
         ("create virtual table words using fts5 (a)", True),

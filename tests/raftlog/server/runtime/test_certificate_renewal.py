@@ -123,11 +123,10 @@ async def test_a_starting_node_says_why_peers_will_reject_its_certificate(
     assert [(reason in text, level) for text, level in rejections] == ([(True, "warning")] if reason else [])
 
 
-def test_the_startup_trial_skips_hosts_that_the_certificate_does_not_name(files):
-    issue(files.ca.parent, days=(-9, -1))
-    credentials = tls_credentials.NodeCredentials(files)
-    assert credentials.why_rejected(["other.example"]) is None
-    assert "has expired" in credentials.why_rejected(["other.example", HOST])
+@pytest.mark.parametrize("name", ["*.example", "a" * 64 + ".example"])
+def test_the_startup_trial_ignores_names(files, name):
+    issue(files.ca.parent, hosts=(name,))
+    assert tls_credentials.NodeCredentials(files).why_rejected() is None
 
 
 async def test_a_certificate_needs_its_chain(files):
