@@ -54,6 +54,7 @@ class SqlStatement:
         """
         return tokenizer.tokens(self.sql, start)
 
+    folded = staticmethod(folded)
     unquoted = staticmethod(unquoted)
 
     @cached_property

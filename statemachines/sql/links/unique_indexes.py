@@ -112,7 +112,7 @@ def _may_select(target: str, other: UniqueIndex) -> bool:
 def _fingerprint(target: str, collations: Sequence[str], table: TableColumns | None) -> str:
     """Hash the definitions of an index and its columns. Topics store the result, so the result must never change."""
     assert table is not None, "only ordinary tables have indexes"
-    columns = {_folded(column.name) for column in table.columns}
+    columns = {SqlStatement.folded(column.name) for column in table.columns}
     terms, condition = _parse(target, columns)
     definitions = _parse(_from_parenthesis(table.definition), columns)[0][: len(columns)]
     clauses = _column_clauses(definitions, chain(*terms, condition))
@@ -165,12 +165,7 @@ def _words(tokens: Iterable[re.Match[str]], columns: Container[str] | None) -> l
     """
     words = list[str]()
     for token in tokens:
-        text, name = token[0], _folded(SqlStatement.unquoted(token))
+        text, name = token[0], SqlStatement.folded(SqlStatement.unquoted(token))
         is_name = columns is None or name in columns or words[-1:] == ["collate"]
         words.append(text if text[0] == "'" or (text[0] == '"' and not is_name) else name)
     return [word for word, following in pairwise([*words, ""]) if "." not in (word, following)]
-
-
-def _folded(name: str) -> str:
-    """Return a name with its ASCII letters in lower case. SQLite folds no other letters."""
-    return name.encode().lower().decode()
